@@ -3,14 +3,14 @@
 //! A test compares the component with an independent model, or states one of its promises. `cargo test` runs each test
 //! with a few seeds, and `quorate-sim trial` with any number of them.
 //!
-//! To add a test, add it to `TESTS` in the file of its component.
+//! To add a test, add it to `TESTS` in the file of its component. A failure is a contradiction, unless the check uses
+//! `suspect_unless!` or the table marks the whole test as a `policy`.
 
 use std::fmt::{Debug, Display};
 
 use quorate_core::rng::Rng;
 
 use self::standalone::Standalone;
-use crate::oracles::class::Contradiction;
 use crate::oracles::{Class, Oracle, Verdict, Violation};
 pub(crate) use crate::plan::draw::below;
 use crate::plan::swarm::named_stream;
@@ -25,12 +25,12 @@ macro_rules! require {
     };
 }
 
-/// Like `require!`, for a condition whose failure is a [`Contradiction`].
-macro_rules! guarantee {
+/// Fails the test with a mere suspicion unless the condition holds. Use it only for a deadline or the model of a policy.
+macro_rules! suspect_unless {
     ($condition:expr, $($message:tt)+) => {
         let holds: bool = $condition;
         if !holds {
-            return Err($crate::oracles::class::Contradiction(format!($($message)+)).into());
+            return Err($crate::oracles::class::Suspicion(format!($($message)+)).into());
         }
     };
 }
@@ -47,16 +47,16 @@ macro_rules! same {
     };
 }
 
-/// Builds a table of [`Test`]s. The comment above an entry is its description in the manual. Write `"name": proves` to
-/// set [`Test::proves`].
+/// Builds a table of [`Test`]s. The comment above an entry is its description in the manual. Write `"name": policy` to
+/// set [`Test::is_policy`].
 macro_rules! tests {
     (@flag) => { false };
-    (@flag proves) => { true };
-    ($($(#[doc = $about:literal])* $name:literal $(: $proves:ident)? => $body:expr,)*) => {
+    (@flag policy) => { true };
+    ($($(#[doc = $about:literal])* $name:literal $(: $policy:ident)? => $body:expr,)*) => {
         &[$($crate::components::Test {
             name: $name,
             about: concat!($($about),*),
-            proves: tests!(@flag $($proves)?),
+            is_policy: tests!(@flag $($policy)?),
             body: $body,
         },)*]
     };
@@ -95,9 +95,8 @@ pub(crate) struct Test<B = Body> {
     pub(crate) name: &'static str,
     /// One sentence that says what the test checks.
     pub(crate) about: &'static str,
-    /// Whether the test checks only what clients see or what disks keep, so that each failure is a contradiction.
-    /// Other tests mark such checks with `guarantee!`.
-    pub(crate) proves: bool,
+    /// Whether the test checks nothing but deadlines and policies, so that each failure is only a suspicion.
+    pub(crate) is_policy: bool,
     pub(crate) body: B,
 }
 
@@ -113,10 +112,10 @@ pub(crate) enum Body {
 }
 
 impl<B> Test<B> {
-    /// Gives `violation` the test's name, and the class that a failure of this test has.
-    pub(crate) fn failure(&self, violation: Violation) -> Violation {
-        let class = if self.proves { Class::Contradiction } else { Class::Suspicion };
-        violation.redescribed(|text| format!("trial {}: {text}", self.name)).with_class(class)
+    /// Returns the violation that reports an error of this test.
+    pub(crate) fn failure(&self, error: &(dyn std::error::Error + 'static)) -> Violation {
+        let class = if self.is_policy { Class::Suspicion } else { Class::of(error) };
+        Oracle::Standalone.violation(format!("trial {}: {error}", self.name)).with_class(class)
     }
 }
 
@@ -129,10 +128,7 @@ impl Test {
             Body::OnStore(test) => test(Standalone::new(), rng),
             Body::Seed(test) => return test(seed),
         };
-        outcome.map_err(|error| {
-            let violation = self.failure(Oracle::Standalone.violation(error.to_string()));
-            if error.is::<Contradiction>() { violation.with_class(Class::Contradiction) } else { violation }
-        })
+        outcome.map_err(|error| self.failure(&*error))
     }
 }
 

@@ -3,8 +3,8 @@
 //! An oracle's `observe_*` methods record a fact. Its `check_*` methods also compare the fact with the promise, and
 //! return a [`Violation`] if the promise is broken. [`Oracles`] holds the state of all oracles.
 //!
-//! Each violation has a [`Class`]. Use [`Oracle::violation`] only for a contradiction, and `Oracle::suspicion` for a
-//! deadline or a model of internals. The caller passes the verdict to `Suspicions::tolerate`, so that the run continues.
+//! Each violation has a [`Class`]. [`Oracle::violation`] returns a contradiction. Use `Oracle::suspicion` only for a
+//! deadline or the model of a policy. The caller passes the verdict to `Suspicions::tolerate`, so that the run continues.
 //!
 //! Mutants of the oracles show that their tests notice a missed violation: see `oracles/blindness.rs` and
 //! `tests/blindness.rs`.

@@ -9,15 +9,15 @@ mod turns;
 
 pub(super) const TESTS: &[Test] = tests! {
     /// A lane never exceeds its capacity, serves each connection in order, and lets no call wait without need.
-    "exercise/budget" => Plain(lanes::compete),
+    "exercise/budget": policy => Plain(lanes::compete),
     /// Stalled connections are evicted from the largest down, and only until the waiting call fits.
-    "budget/eviction" => Plain(lanes::evict),
+    "budget/eviction": policy => Plain(lanes::evict),
     /// Connections take turns on the worker threads, and none gets all of them.
-    "budget/turns" => Plain(turns::take_turns),
+    "budget/turns": policy => Plain(turns::take_turns),
     /// A client that leaks is refused only near the end of the memory, never exhausts it, and does not affect the others.
-    "budget/leaks" => Plain(leaks::holdings),
+    "budget/leaks": policy => Plain(leaks::holdings),
     /// A client that leaks leases is refused before the index is full, until its leases end.
-    "budget/leases" => OnStore(leaks::leases),
+    "budget/leases": policy => OnStore(leaks::leases),
     /// A watcher holds memory from its creation to its cancellation, and a refusal leaves its stream open.
-    "budget/watchers" => Plain(leaks::watchers),
+    "budget/watchers": policy => Plain(leaks::watchers),
 };

@@ -31,23 +31,23 @@ mod startup;
 
 pub(super) const TESTS: &[Test] = tests! {
     /// Every synced record survives a power cut before any file operation, and no damage changes the log unnoticed.
-    "log": proves => Plain(log::run),
+    "log" => Plain(log::run),
     /// A segment has the documented layout, and a bad frame is damage only if it is known to have been synced.
     "member/frames" => Plain(|rng| (0..10).try_for_each(|_| format::frames(rng))),
     /// The identity and the configurations that are salvaged from a damaged log are correct.
-    "member/salvage": proves => Plain(|rng| (0..30).try_for_each(|_| format::salvage(rng))),
+    "member/salvage" => Plain(|rng| (0..30).try_for_each(|_| format::salvage(rng))),
     /// Beside a full index, batches are small, and readers release the index before a large delete.
-    "member/full-index" => Plain(applier::full_index),
+    "member/full-index": policy => Plain(applier::full_index),
     /// A snapshot replaces the state of a busy applier, whose watchers continue.
-    "member/transfer": proves => Plain(applier::transfer),
+    "member/transfer" => Plain(applier::transfer),
     /// A large revision has the same rows, hash and events with any memory limits. A watcher is canceled only if its events exceed them.
-    "member/large-revisions": proves => Plain(large_revisions::run),
+    "member/large-revisions" => Plain(large_revisions::run),
     /// A member continues, starts over or refuses to start as documented, for any log, state, damage and flags.
-    "member/boot": proves => Plain(|rng| (0..25).try_for_each(|_| boot::decide(rng))),
+    "member/boot" => Plain(|rng| (0..25).try_for_each(|_| boot::decide(rng))),
     /// Healthy streams between two members stay in use, and dead or stuck ones cause a detour, a redial or a stall in time.
-    "member/links" => Plain(links::run),
+    "member/links": policy => Plain(links::run),
     /// The logins that a starting member replays from its log open no sessions.
-    "member/sessions": proves => Plain(startup::sessions),
+    "member/sessions" => Plain(startup::sessions),
     /// The first twelve days of the trial `year`.
     "member/archive" => Plain(|rng| super::archive::run(12, rng)),
     /// Old objects expire although the storage refuses to delete young ones.
@@ -113,15 +113,15 @@ pub(super) const TESTS: &[Test] = tests! {
     /// A cluster keeps its timeline through a crash loop, and after the loss of its head. Lost bases count as a gap.
     "member/archive-timeline" => Plain(policy::timeline),
     /// The driver does not spin while it waits for its peers.
-    "member/deadlines" => Plain(startup::deadlines),
+    "member/deadlines": policy => Plain(startup::deadlines),
     /// Learners and diverged members refuse the right calls, and oversized or overlapping requests are refused.
-    "exercise/admission": proves => OnStore(admission::exercise),
+    "exercise/admission" => OnStore(admission::exercise),
     /// Logins and writes are retried while users change, and a session lasts for one TTL after its last use.
-    "exercise/logins": proves => OnStore(logins::exercise),
+    "exercise/logins" => OnStore(logins::exercise),
     /// A full prefix quota leaves a small room for the write with which Kubernetes begins a compaction.
-    "exercise/remedies": proves => OnStore(|mut member, _| remedies::check_compactor(&mut member)),
+    "exercise/remedies" => OnStore(|mut member, _| remedies::check_compactor(&mut member)),
     /// Locks, campaigns and `Observe` agree with a model of the queue, while clients leave and history is compacted.
-    "exercise/elections": proves => OnStore(elections::exercise),
+    "exercise/elections" => OnStore(elections::exercise),
 };
 
 /// The ID of the member under test.

@@ -11,11 +11,11 @@ mod streams;
 
 pub(super) const TESTS: &[Test] = tests! {
     /// Watchers share a stream to a member as soon as neither would wait for the other's history.
-    "front/feeds" => Plain(feeds::run),
+    "front/feeds": policy => Plain(feeds::run),
     /// A client's progress requests are answered in order with its events, and only large responses are split.
-    "front/streams": proves => Plain(streams::run),
+    "front/streams" => Plain(streams::run),
     /// A client behind a namespace sees a store of its own, and changes no other keys.
-    "exercise/namespace": proves => OnStore(namespace::exercise),
+    "exercise/namespace" => OnStore(namespace::exercise),
     /// Without memory for its reply, a proxied read is abandoned and repeated, but a write keeps its reply.
-    "proxy/share" => Plain(share::run),
+    "proxy/share": policy => Plain(share::run),
 };

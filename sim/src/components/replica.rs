@@ -25,39 +25,39 @@ pub(super) const TESTS: &[Test] = tests! {
     /// Clients see no anomaly in a sample of the runs of `quorate-sim explore -k 1`.
     "protocol/small-runs" => Seed(super::explore::trial),
     /// A member refuses writes beyond the configured limits on its applier's lag and on its queue.
-    "protocol/queue" => Plain(requests::queue),
+    "protocol/queue": policy => Plain(requests::queue),
     /// A follower whose applier hangs stops taking entries, and catches up afterwards.
-    "protocol/backlog" => Plain(requests::backlog),
+    "protocol/backlog": policy => Plain(requests::backlog),
     /// A follower and an applier catch up from the disk, although further entries are evicted during each read.
-    "protocol/evicted-entries" => Plain(eviction::catch_up),
+    "protocol/evicted-entries": policy => Plain(eviction::catch_up),
     /// A follower relays commands to its leader, but neither back to their sender nor in circles.
-    "protocol/forwarding" => Plain(requests::relay),
+    "protocol/forwarding": policy => Plain(requests::relay),
     /// A large put that has timed out on its way to the leader blocks other large puts, but never forever.
-    "protocol/stuck-proposal" => Plain(requests::stuck),
+    "protocol/stuck-proposal": policy => Plain(requests::stuck),
     /// Every put that a leader with slow links defers takes effect once, even if a lease expires meanwhile.
     "protocol/deferred-writes" => Plain(bottleneck::overtaken),
     /// A strict change needs a reachable majority of the new voters.
     "protocol/strict-change" => Plain(|rng| (0..4).try_for_each(|_| members::strict_change(rng))),
     /// Both sides give up a snapshot transfer that makes no progress.
-    "protocol/failed-snapshot" => Plain(snapshots::fail),
+    "protocol/failed-snapshot": policy => Plain(snapshots::fail),
     /// Automatic compaction retains the configured history, and at most one interval more.
     "protocol/compaction" => Plain(compaction::retention),
     /// Without room, small writes get a limited part of the margin, and leave enough of it to record a compaction.
-    "protocol/small-writes" => Plain(margin::small_writes),
+    "protocol/small-writes": policy => Plain(margin::small_writes),
     /// Full disks of a learner and of a minority of the voters make no put fail.
-    "protocol/full-minority" => Plain(margin::full_minority),
+    "protocol/full-minority": policy => Plain(margin::full_minority),
     /// A member that has stepped aside serves again if it is elected, and hands over once a quorum has room.
-    "protocol/aside-leader" => Plain(margin::aside_leader),
+    "protocol/aside-leader": policy => Plain(margin::aside_leader),
     /// An index stays near its limit. A small minority steps aside, a small majority refuses puts, and a compaction or more memory ends both.
-    "protocol/index-limit" => Plain(memory::outgrow),
+    "protocol/index-limit": policy => Plain(memory::outgrow),
     /// A member without room for two copies is rebuilt once, and only while the others are healthy and the store fits.
     "protocol/rebuild" => Plain(rebuild::second_failure),
     /// A member takes no snapshot whose index would not fit.
-    "protocol/large-snapshot" => Plain(memory::refuse_snapshot),
+    "protocol/large-snapshot": policy => Plain(memory::refuse_snapshot),
     /// A chunk is repeated only after a probe has overtaken it.
     "protocol/lost-chunk" => Plain(snapshots::resend),
     /// A follower that loads snapshots slowly gets no snapshot that became outdated while it waited.
-    "protocol/slow-restore" => Plain(snapshots::slow_restore),
+    "protocol/slow-restore": policy => Plain(snapshots::slow_restore),
     /// A snapshot fills the window that its follower offers, and survives lost and reordered chunks.
     "protocol/snapshot-window" => Plain(snapshots::window),
     /// Keep-alives race with expiries, checkpoints, a slow applier and changes of the leader.
@@ -71,42 +71,42 @@ pub(super) const TESTS: &[Test] = tests! {
     /// A put goes to etcd at most once, and to the new leader after the switch.
     "protocol/switch" => Plain(switch::switch),
     /// Under a light load, each put and each read takes one round trip, whichever calls are in flight.
-    "protocol/round-trip" => Plain(offers::round_trip),
+    "protocol/round-trip": policy => Plain(offers::round_trip),
     /// With four to seven voters, a read takes one round trip, also beside puts and while a minority is down.
-    "protocol/poll" => Plain(polls::round_trip),
+    "protocol/poll": policy => Plain(polls::round_trip),
     /// A follower asks only its leader while it reaches no other voter, under a heavy load, and beside older builds.
     "protocol/poll-fallback" => Plain(polls::fallback),
     /// One handover reaches the highest priority, and equal priorities cause none.
-    "protocol/priority" => Plain(priority::order),
+    "protocol/priority": policy => Plain(priority::order),
     /// A member with a priority waits twice as long after each failure, until it has led for ten minutes.
-    "protocol/probation" => Plain(priority::probation),
+    "protocol/probation": policy => Plain(priority::probation),
     /// A member that hangs, flaps or misses a link does not lead, whatever its priority is.
-    "protocol/sick-favourite" => Plain(priority::health),
+    "protocol/sick-favourite": policy => Plain(priority::health),
     /// An offer to lead that arrives after its leader has been replaced causes no handover.
-    "protocol/late-volunteer" => Plain(priority::late_volunteer),
+    "protocol/late-volunteer": policy => Plain(priority::late_volunteer),
     /// A burst of puts or reads is batched.
-    "protocol/burst" => Plain(offers::burst),
+    "protocol/burst": policy => Plain(offers::burst),
     /// Reads work while syncs hang, also after the holder of an offer has died.
     "protocol/hung-syncs" => Plain(offers::hung_syncs),
     /// A leader makes offers only if all builds can decode them, and two members are a quorum.
     "protocol/offer" => Plain(offers::conditions),
     /// Wherever reads wait, fewer than half of those in memory have timed out.
-    "protocol/abandoned-reads" => Plain(waits::abandoned_reads),
+    "protocol/abandoned-reads": policy => Plain(waits::abandoned_reads),
     /// Requests wait for a hung applier until their timeout.
     "protocol/timeout" => Plain(waits::timeouts),
     /// A try for a read index waits for acknowledged writes, but not without a leader or beyond an election timeout.
     "protocol/try-read-index" => Plain(waits::tries),
     /// A request for the leader is retried until its timeout, and a new leader gets it at once.
-    "protocol/leader-request" => Plain(waits::leader_requests),
+    "protocol/leader-request": policy => Plain(waits::leader_requests),
     /// Changes are checked against current records, also on a member that lags.
     "protocol/member-change" => Plain(members::change),
     /// An upgraded cluster raises its level on demand, if all members answer within an election timeout and the same
     /// term.
     "protocol/upgrade" => Plain(members::upgrade),
     /// The statistics count the appends and their answers.
-    "protocol/traffic" => Plain(members::traffic),
+    "protocol/traffic": policy => Plain(members::traffic),
     /// A member that follows etcd accepts any etcd of its cluster as its leader, and campaigns only on request.
     "raft/switch" => Plain(|rng| (0..8).try_for_each(|_| switch::campaign(rng))),
     /// While large entries delay a follower's heartbeats, urgent messages take the other stream.
-    "raft/congestion" => Plain(requests::congest),
+    "raft/congestion": policy => Plain(requests::congest),
 };

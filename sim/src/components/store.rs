@@ -17,25 +17,25 @@ mod users;
 
 pub(super) const TESTS: &[Test] = tests! {
     /// Reads, writes, compactions and restores of up to 34,000 keys agree with the model.
-    "exercise/keys": proves => OnStore(keys::exercise),
+    "exercise/keys" => OnStore(keys::exercise),
     /// Damaged rows and inconsistent backups are refused, and similar states have different hashes.
-    "exercise/integrity": proves => OnStore(integrity::exercise),
+    "exercise/integrity" => OnStore(integrity::exercise),
     /// Changes and lists of users and roles, including `root`, agree with the reference monitor.
-    "exercise/users": proves => OnStore(users::exercise),
+    "exercise/users" => OnStore(users::exercise),
     /// Overlapping permissions allow the same reads, writes and leases as in the reference monitor.
-    "exercise/permissions": proves => OnStore(users::exercise_permissions),
+    "exercise/permissions" => OnStore(users::exercise_permissions),
     /// Changes of the member records through the v3 and the v2 API agree with a model of etcd's rules.
-    "exercise/members": proves => OnStore(members::exercise),
+    "exercise/members" => OnStore(members::exercise),
     /// `Status` reports each alarm and downgrade, and a write is refused exactly when it reaches the quota.
-    "exercise/maintenance": proves => OnStore(maintenance::exercise),
+    "exercise/maintenance" => OnStore(maintenance::exercise),
     /// A repeated or reordered proposal is applied at most once, also at the edge of the deduplication window.
-    "exercise/duplicates": proves => OnStore(duplicates::exercise),
+    "exercise/duplicates" => OnStore(duplicates::exercise),
     /// Proposals are deduplicated across hundreds of restarts of their member.
-    "exercise/boots": proves => OnStore(duplicates::exercise_boots),
+    "exercise/boots" => OnStore(duplicates::exercise_boots),
     /// The `Usage` call equals a recount of the history.
-    "exercise/usage": proves => OnStore(usage::exercise),
+    "exercise/usage" => OnStore(usage::exercise),
     /// Each way to delete all keys is recognized as a large delete, unless it is certain to be refused.
-    "exercise/large-deletes" => OnStore(large_deletes::exercise),
+    "exercise/large-deletes": policy => OnStore(large_deletes::exercise),
     /// Entries of etcd's log follow etcd's rules for logins, revocations, passwords and the v2 index.
-    "exercise/etcd-entries": proves => OnStore(etcd_entries::exercise),
+    "exercise/etcd-entries" => OnStore(etcd_entries::exercise),
 };

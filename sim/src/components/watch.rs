@@ -9,9 +9,9 @@ mod messages;
 
 pub(super) const TESTS: &[Test] = tests! {
     /// Each watcher gets every event once and in order, despite full streams, refused memory and compactions.
-    "exercise/watch-hub": proves => OnStore(hub::exercise),
+    "exercise/watch-hub" => OnStore(hub::exercise),
     /// Messages have etcd's boundaries, headers and order, for synced watchers and during a catch-up.
-    "exercise/watch-boundaries": proves => OnStore(boundaries::exercise),
+    "exercise/watch-boundaries" => OnStore(boundaries::exercise),
     /// Waiting replies are joined, and large ones are split, without changing their events.
-    "exercise/limits": proves => OnStore(messages::exercise),
+    "exercise/limits" => OnStore(messages::exercise),
 };

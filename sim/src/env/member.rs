@@ -78,9 +78,12 @@ pub struct Subscription {
     pub connection: u64,
 }
 
-/// The first protocol rule that a process has broken, if any. The observer of its replica sets it.
+/// The first protocol rule of each class that a process has broken. The observer of its replica sets them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct BrokenRule(pub(crate) Arc<OnceLock<String>>);
+pub(crate) struct BrokenRule {
+    pub(crate) unsafe_step: Arc<OnceLock<String>>,
+    pub(crate) missed_policy: Arc<OnceLock<String>>,
+}
 
 /// A running member. Dropping it is a crash of its process.
 pub struct Process {

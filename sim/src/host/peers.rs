@@ -142,14 +142,14 @@ impl Host<'_> {
         let is_uncounted = self.env.setup.late_start.is_some() && awaits_admission(self.env, member);
         if !machine.damage.may_be_excluded && !is_uncounted {
             let text = format!("member {member} was excluded, although its state is correct");
-            self.oracles.suspicions.raise(Oracle::State.suspicion(text))?;
+            self.oracles.suspicions.tolerate(Err(Oracle::State.violation(text)))?;
         }
         let incarnation = process.replica().raft().identity().incarnation;
         let is_named = process.published().view.excludes((id, incarnation));
         let is_over = is_named || (process.polls_for_exclusion() && is_excluded_by_cluster(self.env, id, incarnation));
         if !is_over && !is_uncounted && !self.env.machines[member].is_rolled_back {
             let text = format!("member {member} was told that it is excluded, but no alarm names it");
-            self.oracles.suspicions.raise(Oracle::Exclusion.suspicion(text))?;
+            self.oracles.suspicions.tolerate(Err(Oracle::Exclusion.violation(text)))?;
         }
         self.env.totals.incarnations_excluded += 1;
         self.env.situations.note_if(machine.damage.may_be_excluded, Situation::Exclusion);

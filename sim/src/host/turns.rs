@@ -54,7 +54,7 @@ impl Host<'_> {
             Ok(true) if !machine.disk.has_proven_records() => {
                 let text =
                     format!("member {member} is idle, but would mistake damage to its last records for a torn write");
-                self.oracles.suspicions.raise(Oracle::Recovery.suspicion(text))?;
+                self.oracles.suspicions.tolerate(Err(Oracle::Recovery.violation(text)))?;
             }
             Ok(_) => {}
             Err(error) => {

@@ -102,11 +102,14 @@ impl Ending<'_> {
     }
 
     fn leader(&self) -> Checked<usize> {
-        Ok(self.world.env.leader().ok_or("there is no leader")?)
+        Ok(self.world.env.leader().ok_or_else(|| Failure::suspicion("there is no leader"))?)
     }
 
     fn process(&self, member: usize) -> Checked<&Process> {
-        Ok(self.world.env.machines[member].process.as_ref().ok_or_else(|| format!("member {member} is down"))?)
+        Ok(self.world.env.machines[member]
+            .process
+            .as_ref()
+            .ok_or_else(|| Failure::suspicion(format!("member {member} is down")))?)
     }
 
     /// Returns the machines of the voters.
@@ -119,7 +122,7 @@ impl Ending<'_> {
 
     /// Returns the report of the leader's archiver.
     fn report(&self) -> Checked<Report> {
-        Ok(self.world.env.archive_report().cloned().ok_or("the leader does not archive")?)
+        Ok(self.world.env.archive_report().cloned().ok_or_else(|| Failure::suspicion("the leader does not archive"))?)
     }
 
     /// Whether a voter reports that it does not find the leader's uploads.
@@ -194,7 +197,7 @@ impl Ending<'_> {
     fn wait(&mut self, what: &str, mut is_done: impl FnMut(&mut Self) -> Checked<bool>) -> Checked {
         let deadline = self.now + CATCH_UP_TIME_MAX;
         while !is_done(self)? {
-            require!(self.now < deadline, "{what} takes too long: {:?}", self.world.env.archive_report());
+            suspect_unless!(self.now < deadline, "{what} takes too long: {:?}", self.world.env.archive_report());
             self.run_idle(STEP)?;
         }
         Ok(())

@@ -13,7 +13,7 @@ use crate::components::{Outcome, Test, below};
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::member::Process;
-use crate::oracles::{Oracle, Oracles, Verdict};
+use crate::oracles::{Class, Oracle, Oracles, Verdict};
 use crate::plan::swarm::{Setup, Stream, named_stream};
 
 pub(super) mod backup;
@@ -38,25 +38,25 @@ pub(super) enum Disaster {
 
 pub(super) const TRIALS: &[Test<Disaster>] = tests! {
     /// Members serve correct data or refuse to start, after damage to the disks of any number of them.
-    "disaster": proves => OnCluster { one_in: 3, run: disaster::run },
+    "disaster" => OnCluster { one_in: 3, run: disaster::run },
     /// A cluster that has lost its quorum is rebuilt from a survivor, with `--force-new-cluster`.
-    "survivor": proves => OnCluster { one_in: 12, run: rebuild::from_survivor },
+    "survivor" => OnCluster { one_in: 12, run: rebuild::from_survivor },
     /// A cluster that has lost its quorum is rebuilt from a backup.
-    "restore": proves => OnCluster { one_in: 12, run: rebuild::from_backup },
+    "restore" => OnCluster { one_in: 12, run: rebuild::from_backup },
     /// A running cluster refuses a request whose cause it cannot repair.
     "refusal" => OnCluster { one_in: 12, run: refusals::run },
     /// A member that is held at one step of a protocol catches up with the others.
     "delay" => OnCluster { one_in: 6, run: delays::run },
     /// A snapshot file of a run's final state restores to that state.
-    "backup": proves => OnFinalState { one_in: 12, run: backup::run },
+    "backup" => OnFinalState { one_in: 12, run: backup::run },
     /// A member that hears from no other member finishes each phase of its stop in time.
     "stop" => OnCluster { one_in: 8, run: stop::run },
     /// A new cluster waits for all of its members, and an excluded member stops serving.
     "member/readiness" => OnCluster { one_in: 8, run: readiness::run },
     /// Prefix quotas stop a noisy tenant at its limits, never refuse a quiet one, and count the bytes that a model counts.
-    "tenants": proves => OnCluster { one_in: 2, run: tenants::run },
+    "tenants" => OnCluster { one_in: 2, run: tenants::run },
     /// A leftover `--force-new-cluster` removes no member and loses no write, and a second recovery is still possible.
-    "leftover": proves => OnCluster { one_in: 12, run: rebuild::with_leftover_flag },
+    "leftover" => OnCluster { one_in: 12, run: rebuild::with_leftover_flag },
 };
 
 /// Runs the trials that the seed chooses, at the end of a run.
@@ -96,13 +96,14 @@ fn run(trial: &Test<Disaster>, setup: &Setup, final_state: Option<&Process>, rng
         OnCluster { run, .. } => on_cluster(setup, run, rng),
         OnFinalState { run, .. } => final_state.map_or(Ok(()), |process| run(process, rng)),
     };
-    outcome.map_err(|error| trial.failure(Oracle::Recovery.violation(error.to_string())))
+    outcome.map_err(|error| trial.failure(&*error))
 }
 
 /// Runs a trial on a new cluster. Its error includes the steps that have led to it.
 fn on_cluster(setup: &Setup, run: fn(&mut TrialCluster, &mut Rng) -> Outcome, rng: &mut Rng) -> Outcome {
     let mut cluster = TrialCluster::new(setup, rng);
-    run(&mut cluster, rng).map_err(|error| format!("{error} (after: {})", cluster.steps.join("; ")).into())
+    run(&mut cluster, rng)
+        .map_err(|error| Class::of(&*error).error(format!("{error} (after: {})", cluster.steps.join("; "))))
 }
 
 /// In an eighth of the runs, compares a backup of the leader's final state with the reference model, and restores it.

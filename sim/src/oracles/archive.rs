@@ -22,7 +22,7 @@ use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::archive::{Archive, StorageRequest};
 use crate::env::situations::{Situation, Situations};
-use crate::oracles::class::Contradiction;
+use crate::oracles::class::Suspicion;
 use crate::plan::swarm::archive::STREAM;
 use crate::plan::swarm::{Setup, Stream};
 
@@ -43,19 +43,25 @@ const SECRET_BYTES: usize = 17;
 /// The result of a check of the archive.
 pub(crate) type Checked<T = ()> = Result<T, Failure>;
 
-/// A violation. A message converts to a suspicion, because most checks compare the archiver's requests and reports with
-/// a model. An error in reading the archive converts to a contradiction.
+/// A violation. A message or an error converts to a contradiction, unless it is a [`Suspicion`].
 pub(crate) struct Failure(pub(crate) Violation);
 
-impl From<Contradiction> for Failure {
-    fn from(Contradiction(text): Contradiction) -> Self {
-        Self(Oracle::Archive.violation(text))
+impl Failure {
+    /// Returns the failure of a check of a deadline or a policy.
+    pub(crate) fn suspicion(text: impl Into<String>) -> Self {
+        Self(Oracle::Archive.suspicion(text))
+    }
+}
+
+impl From<Suspicion> for Failure {
+    fn from(Suspicion(text): Suspicion) -> Self {
+        Self::suspicion(text)
     }
 }
 
 impl From<String> for Failure {
     fn from(text: String) -> Self {
-        Self(Oracle::Archive.suspicion(text))
+        Self(Oracle::Archive.violation(text))
     }
 }
 
@@ -67,13 +73,13 @@ impl From<&str> for Failure {
 
 impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
-        Contradiction(error.to_string()).into()
+        error.to_string().into()
     }
 }
 
 impl From<Box<dyn Error>> for Failure {
     fn from(error: Box<dyn Error>) -> Self {
-        error.downcast::<Contradiction>().map_or_else(|other| other.to_string().into(), |it| (*it).into())
+        error.downcast::<Suspicion>().map_or_else(|other| other.to_string().into(), |it| (*it).into())
     }
 }
 
@@ -184,9 +190,9 @@ impl ArchiveOracle {
         if request.is_diverged {
             self.diverged.insert(timeline);
         }
-        guarantee!(archive.bucket.objects.0.get(name).is_none_or(|old| old == object), "{name} is replaced");
+        require!(archive.bucket.objects.0.get(name).is_none_or(|old| old == object), "{name} is replaced");
         let is_secret = |bytes: &[u8]| bytes[0] == b's' && self.secrets.contains(bytes);
-        guarantee!(self.secrets.is_empty() || !object.windows(SECRET_BYTES).any(is_secret), "{name} contains a secret");
+        require!(self.secrets.is_empty() || !object.windows(SECRET_BYTES).any(is_secret), "{name} contains a secret");
         Ok(())
     }
 
@@ -194,7 +200,7 @@ impl ArchiveOracle {
     /// last expired one, according to the latest time that the deleting member's clock has shown.
     fn check_deletion(&mut self, archive: &mut Archive, timeline: Id, name: &str, request: &StorageRequest) -> Checked {
         let (Some(retention), time) = (request.retention, request.wall_clock_max) else {
-            return Err(Contradiction(format!("{name} is deleted, although nothing expires")).into());
+            return Err(format!("{name} is deleted, although nothing expires").into());
         };
         let objects = &mut archive.bucket.objects;
         let expired = dated_states(objects, timeline).filter(|(_, date)| time.since(*date) >= retention);
@@ -206,11 +212,11 @@ impl ArchiveOracle {
         let mut rest = objects.clone();
         rest.0.remove(name);
         let ((bases, before), (bases_left, after)) = (contents(objects, timeline)?, contents(&mut rest, timeline)?);
-        guarantee!(bases_left >= bases.min(2), "deleting {name} leaves too few bases");
+        require!(bases_left >= bases.min(2), "deleting {name} leaves too few bases");
         for range in before.iter().filter(|range| range.last.index > expired || before.last() == Some(range)) {
             let keeps =
                 |it: &Range| it.last.index >= range.last.index && it.first.index <= range.first.index.max(expired);
-            guarantee!(after.iter().any(keeps), "deleting {name} at {time} leaves {after:?} of {range}");
+            require!(after.iter().any(keeps), "deleting {name} at {time} leaves {after:?} of {range}");
         }
         Ok(())
     }
@@ -221,7 +227,7 @@ impl ArchiveOracle {
 pub(crate) fn check_turn(member: usize, status: &MemberStatus, sent: &[Request], report: Option<&Report>) -> Checked {
     require!(!status.is_diverged || (sent.is_empty() && report.is_none()), "member {member} archives a diverged state");
     let has_wrong_age = report.is_some_and(|report| report.is_current && !report.age.is_zero());
-    require!(!has_wrong_age, "member {member} reports a current archive with an age: {report:?}");
+    suspect_unless!(!has_wrong_age, "member {member} reports a current archive with an age: {report:?}");
     Ok(())
 }
 
@@ -274,7 +280,7 @@ impl Oracles {
         let (Some(archive), Some(oracle)) = (&mut env.archive, &self.archive) else { return Ok(()) };
         for thread in env.machines.iter().filter_map(|machine| machine.archiver.as_ref()) {
             let bytes = thread.backlog.measure();
-            require!(bytes <= archive.settings.backlog_bytes, "a backlog has {bytes} bytes");
+            suspect_unless!(bytes <= archive.settings.backlog_bytes, "a backlog has {bytes} bytes");
         }
         let timelines = if oracle.is_consistent { read_timelines(&mut archive.bucket.objects)? } else { Vec::new() };
         for timeline in timelines {
@@ -291,7 +297,7 @@ impl Oracles {
             let reports = env.machines.iter().filter_map(|machine| machine.archive_report());
             for point in reports.filter(|it| it.timeline == Some(timeline.id())).filter_map(|it| it.restorable) {
                 let is_stored = ranges.iter().any(|range| range.last.index >= point.index);
-                guarantee!(is_stored, "{point:?} is reported, but the archive has {ranges:?}");
+                require!(is_stored, "{point:?} is reported, but the archive has {ranges:?}");
             }
         }
         Ok(())
@@ -304,7 +310,10 @@ impl Oracles {
             *oracle.awaited.get_or_insert((self.consensus.last_committed(), now + CATCH_UP_TIME_MAX));
         let report = env.archive_report();
         let has_caught_up = report.and_then(|report| report.restorable).is_some_and(|point| point.index >= index);
-        require!(has_caught_up || now < deadline, "the archive does not reach entry {index} after healing: {report:?}");
+        suspect_unless!(
+            has_caught_up || now < deadline,
+            "the archive does not reach entry {index} after healing: {report:?}"
+        );
         Ok(has_caught_up)
     }
 }

@@ -1,6 +1,7 @@
 //! What a violation proves, and the record that lets a run continue after a violation that proves nothing.
 
 use std::cell::RefCell;
+use std::error::Error;
 use std::fmt;
 
 use super::{Oracle, Verdict, Violation};
@@ -10,10 +11,10 @@ use crate::devices::time::Nanos;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Class {
-    /// The run is wrong at any speed. Clients saw something impossible, data was lost, a member panicked, or the cluster
-    /// never recovered although the faults and the load had ended.
+    /// The run is wrong at any speed. Clients saw something impossible, data was lost, a member took an unsafe step or
+    /// panicked, or the cluster never recovered although the faults and the load had ended.
     Contradiction,
-    /// A member missed a deadline, or differed from a model of its internals. The deadline or the model may be wrong.
+    /// A member missed a deadline, or differed from the model of a policy. The deadline or the model may be wrong.
     Suspicion,
 }
 
@@ -23,7 +24,9 @@ impl Class {
     pub fn meaning(self) -> &'static str {
         match self {
             Self::Contradiction => "This is wrong at any speed.",
-            Self::Suspicion => "A member missed a deadline or differed from a model, which does not prove a bug.",
+            Self::Suspicion => {
+                "A member missed a deadline or differed from the model of a policy, which does not prove a bug."
+            }
         }
     }
 }
@@ -67,10 +70,25 @@ impl Violation {
     }
 }
 
-/// The error of a check that has found data that is lost, wrong or disclosed.
+/// The error of a test's check of a deadline or a policy. Any other error of a test is a contradiction.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Contradiction(pub(crate) String);
+pub(crate) struct Suspicion(pub(crate) String);
+
+impl Class {
+    /// Returns the class of a test's error.
+    pub(crate) fn of(error: &(dyn Error + 'static)) -> Self {
+        if error.is::<Suspicion>() { Self::Suspicion } else { Self::Contradiction }
+    }
+
+    /// Returns a test's error of this class.
+    pub(crate) fn error(self, text: String) -> Box<dyn Error> {
+        match self {
+            Self::Contradiction => text.into(),
+            Self::Suspicion => Suspicion(text).into(),
+        }
+    }
+}
 
 /// The violations after which a run continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -151,7 +151,7 @@ impl Consensus {
                 None if self.committed.is_pruned(entry.index.0) => {
                     let text =
                         format!("member {member} committed {} again, which no member can still have", entry.index);
-                    return Err(Oracle::Committed.suspicion(text));
+                    return Err(Oracle::Committed.violation(text));
                 }
                 None => {
                     let text = format!("member {member} committed {} after a gap", entry.index);
@@ -192,7 +192,7 @@ impl Consensus {
         {
             let text =
                 format!("in term {term} member {member} commits up to {commit}, an entry of term {}", entry.term);
-            return Err(Oracle::Committed.suspicion(text));
+            return Err(Oracle::Committed.violation(text));
         }
         for now in raft.match_indexes() {
             let MatchIndex { member: follower, incarnation, index, .. } = now;
@@ -203,7 +203,7 @@ impl Consensus {
             if let Some(before) = before.map(|before| before.index).filter(|before| index < *before) {
                 let text =
                     format!("in term {term} member {member} lowered {follower}'s match index from {before} to {index}");
-                return Err(Oracle::Matched.suspicion(text));
+                return Err(Oracle::Matched.violation(text));
             }
             let running = all.iter().flatten().find(|(raft, _)| raft.identity().member == follower);
             let Some((other, log)) = running else { continue };
@@ -215,7 +215,7 @@ impl Consensus {
                      no entry of term {entry_term:?} at that index",
                     log.last()
                 );
-                return Err(Oracle::Matched.suspicion(text));
+                return Err(Oracle::Matched.violation(text));
             }
         }
         Ok(())
@@ -288,7 +288,7 @@ pub fn check_durable(member: usize, raft: &Raft, log: &DurableLog) -> Verdict {
         return Ok(());
     }
     let text = format!("member {member} considers entry {index} of term {term:?} durable, but it is not on disk");
-    Err(Oracle::Durable.suspicion(text))
+    Err(Oracle::Durable.violation(text))
 }
 
 #[cfg(test)]

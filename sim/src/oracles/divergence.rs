@@ -157,7 +157,7 @@ pub(crate) fn check_divergence(env: &mut Env, now: Nanos, member: usize, actions
     if let Some((index, ours, theirs)) = actions.diverged.take() {
         if damage.diverged_since.is_none_or(|since| index < since) {
             let text = format!("member {member} has {ours:016x} after {index}, the majority {theirs:016x}");
-            return Err(Oracle::State.suspicion(text));
+            return Err(Oracle::State.violation(text));
         }
         env.trace.event(now, Kind::Member, member, index.0, &[], || {
             format!("detects that its state has diverged by {index}")
@@ -233,7 +233,7 @@ pub(crate) fn check_answer_allowed(env: &Env, now: Nanos, member: usize, is_answ
     let since = machine.damage.detected_at.map(|since| since.max(machine.resumed_at) + 100 * MILLI);
     if is_answer && machine.damage.diverged_since.is_some() && since.is_some_and(|since| now > since) {
         return Err(
-            Oracle::Exclusion.suspicion(format!("member {member} answers although it has detected its divergence"))
+            Oracle::Exclusion.violation(format!("member {member} answers although it has detected its divergence"))
         );
     }
     Ok(())

@@ -128,7 +128,7 @@ pub(crate) fn check_single_exclusion(member: usize, alarms: impl Iterator<Item =
     match excluded.len() {
         0 | 1 => Ok(()),
         _ => Err(Oracle::Exclusion
-            .suspicion(format!("member {member} has applied alarms that exclude {excluded:?} at once"))),
+            .violation(format!("member {member} has applied alarms that exclude {excluded:?} at once"))),
     }
 }
 

@@ -145,7 +145,7 @@ impl Membership {
     }
 
     fn check_configuration(&mut self, (index, term): (LogIndex, Term), config: &Configuration) -> Verdict {
-        let wrong = |text: String| Err(Oracle::Membership.suspicion(format!("index {index}: {config} {text}")));
+        let wrong = |text: String| Err(Oracle::Membership.violation(format!("index {index}: {config} {text}")));
         if let Some((before, last)) = self.committed.last()
             && let Some(text) = wrong_step(last, config)
         {
@@ -303,12 +303,12 @@ impl Membership {
         };
         if index > raft.log_start() && !is_logged {
             let text = format!("{id} follows {config} of index {index}, which is not in its log");
-            return Err(Oracle::Membership.suspicion(text));
+            return Err(Oracle::Membership.violation(text));
         }
         let start = raft.log_start();
         if let Some(expected) = self.committed_at(start).filter(|committed| index <= start && *committed != config) {
             let text = format!("{id} follows {config} after the snapshot of {start}, where {expected} is committed");
-            return Err(Oracle::Membership.suspicion(text));
+            return Err(Oracle::Membership.violation(text));
         }
         if status.role != Role::Leader {
             return Ok(());
@@ -336,7 +336,7 @@ impl Membership {
             let is_quorum = copies > voters.len() / 2;
             if !is_quorum {
                 let text = format!("{id} committed {} with {copies} copies, in term {} of {config}", now.1, now.0);
-                return Err(Oracle::Quorum.suspicion(text));
+                return Err(Oracle::Quorum.violation(text));
             }
         }
         Ok(())
@@ -349,7 +349,7 @@ impl Membership {
     pub fn check_log_start(&self, machine: usize, start: LogIndex, config: &Configuration) -> Verdict {
         let Some(expected) = self.committed_at(start).filter(|committed| *committed != config) else { return Ok(()) };
         let text = format!("the log on machine {machine} starts after {start} with {config}, not {expected}");
-        Err(Oracle::Membership.suspicion(text))
+        Err(Oracle::Membership.violation(text))
     }
 
     /// The committed configuration at an index; `None` if that is the initial one.
@@ -367,7 +367,7 @@ impl Membership {
         if applied.chain(self.admitted.iter().copied()).any(|named| named == (member, incarnation)) {
             return Ok(());
         }
-        Err(Oracle::Membership.suspicion(format!("{member} counts again before its readmission is committed")))
+        Err(Oracle::Membership.violation(format!("{member} counts again before its readmission is committed")))
     }
 
     /// A configuration is in a member's log.
@@ -393,7 +393,7 @@ impl Membership {
         let is_learner = config.learners.contains_key(&id) && !is_voter;
         if is_learner {
             let text = format!("{id} is {:?} in term {}, and is a learner in {config}", status.role, status.term);
-            return Err(Oracle::Membership.suspicion(text));
+            return Err(Oracle::Membership.violation(text));
         }
         if !self.removed.contains(&id) || status.role == Role::Leader {
             return Ok(());

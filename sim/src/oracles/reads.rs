@@ -62,7 +62,7 @@ impl Reads {
         let text = format!(
             "member {member} confirms {call:?}, but has heard from only {heard} of {all} members since it arrived"
         );
-        Err(Oracle::Reads.suspicion(text))
+        Err(Oracle::Reads.violation(text))
     }
 }
 

@@ -122,7 +122,7 @@ impl Replication {
                     "member {leader} has match index {} for {}, which has acknowledged {acknowledged} in term {term}",
                     matched.index, matched.member
                 );
-                return Err(Oracle::Replication.suspicion(text));
+                return Err(Oracle::Replication.violation(text));
             }
         }
         Ok(())

@@ -3,7 +3,11 @@
 //! A broken rule often harms clients only after a rare coincidence, or only delays them. This oracle needs neither,
 //! because it compares the outputs of each step with the member's earlier inputs and outputs. All times are on the
 //! member's own clock, so the rules hold under every fault.
+//!
+//! A rule that is stated with [`require`] is a contradiction if it is broken. Use [`Policies::expect`] only for a deadline, or
+//! for a policy on which no guarantee depends. A step that misses one of those is a suspicion, and all rules are still checked.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +20,7 @@ use quorate_core::store::LeaseRecord;
 use quorate_core::{Instant, LogIndex};
 
 use super::reference::Reference;
-use super::{Oracle, Verdict};
+use super::{Class, Oracle, Verdict};
 use crate::env::member::{BrokenRule, Process};
 
 mod calls;
@@ -50,13 +54,43 @@ fn abridged(value: &impl Debug) -> String {
     format!("{value:?}").chars().take(SHOWN_MAX).collect()
 }
 
-fn verdict(member: usize, check: Result<(), &str>) -> Verdict {
-    match check {
-        Err(rule) if !IS_IGNORED.load(Ordering::Relaxed) => {
-            Err(Oracle::Rules.suspicion(format!("member {member} breaks the rule that {rule}")))
+/// The first deadline or policy that a step has missed.
+#[derive(Debug, Default)]
+pub(crate) struct Policies(OnceCell<&'static str>);
+
+impl Policies {
+    fn expect(&self, holds: bool, rule: &'static str) {
+        if !holds {
+            self.0.get_or_init(|| rule);
         }
-        _ => Ok(()),
     }
+
+    /// Returns the rule that `check` has found broken, or else the missed policy. `describe` adds the circumstances.
+    fn judge(&self, check: Check, describe: impl FnOnce(&str) -> String) -> Result<(), Breach> {
+        match (check, self.0.get()) {
+            (Err(rule), _) => Err(Breach { class: Class::Contradiction, text: describe(rule) }),
+            (Ok(()), Some(rule)) => Err(Breach { class: Class::Suspicion, text: describe(rule) }),
+            (Ok(()), None) => Ok(()),
+        }
+    }
+}
+
+/// A broken rule, with its circumstances.
+#[derive(Debug)]
+pub(crate) struct Breach {
+    class: Class,
+    text: String,
+}
+
+fn report(member: usize, class: Class, rule: &str) -> Verdict {
+    if IS_IGNORED.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    Err(Oracle::Rules.violation(format!("member {member} breaks the rule that {rule}")).with_class(class))
+}
+
+fn verdict(member: usize, check: Check) -> Verdict {
+    check.or_else(|rule| report(member, Class::Contradiction, rule))
 }
 
 /// Checks the rules that apply between turns, and reports those that a step has broken.
@@ -74,8 +108,10 @@ impl Rules {
 
     /// Checks a turn of the driver that ran at time `now` of the member's clock.
     pub(crate) fn check_turn(&mut self, member: usize, now: Instant, process: &Process) -> Verdict {
+        let policies = Policies::default();
+        verdict(member, self.lifecycles.entry(member).or_default().check(now, process, &policies))?;
         process.broken_rule.check(member)?;
-        verdict(member, self.lifecycles.entry(member).or_default().check(now, process))
+        policies.0.get().map_or(Ok(()), |rule| report(member, Class::Suspicion, rule))
     }
 
     /// Checks the decisions that follow from a published state that has not diverged.
@@ -110,7 +146,11 @@ pub(crate) fn check_restored(member: usize, process: &Process, index: LogIndex) 
 impl BrokenRule {
     /// Returns the broken rule as a violation by `member`.
     pub(crate) fn check(&self, member: usize) -> Verdict {
-        verdict(member, self.0.get().map_or(Ok(()), |rule| Err(rule.as_str())))
+        match (self.unsafe_step.get(), self.missed_policy.get()) {
+            (Some(rule), _) => report(member, Class::Contradiction, rule),
+            (None, Some(rule)) => report(member, Class::Suspicion, rule),
+            (None, None) => Ok(()),
+        }
     }
 
     /// Starts to check a replica that has taken no step yet. `leases` are those of its applied state.
@@ -128,7 +168,7 @@ impl BrokenRule {
 
 #[derive(Debug)]
 struct Checker {
-    /// `None` after a violation.
+    /// `None` after a contradiction.
     rules: Option<(raft::RaftRules, replica::ReplicaRules)>,
     broken: BrokenRule,
 }
@@ -145,9 +185,12 @@ impl Observer for Checker {
                 }
                 return replica.begin(now, member, input);
             }
-            Observation::Offered { to, offer, answers_read } => raft
-                .check_offer(member.raft(), to, offer, answers_read)
-                .map_err(|rule| format!("{rule}: at {now:?}, in {:?}, with {offer:?} to {to}", member.raft().status())),
+            Observation::Offered { to, offer, answers_read } => {
+                raft.check_offer(member.raft(), to, offer, answers_read).map_err(|rule| Breach {
+                    class: Class::Contradiction,
+                    text: format!("{rule}: at {now:?}, in {:?}, with {offer:?} to {to}", member.raft().status()),
+                })
+            }
             Observation::Polled { read, index } => return replica.reads.confirm(read, index),
             Observation::BallotsLate => return replica.reads.observe_late_ballots(),
             Observation::LeaderStreamOpened => return replica.observe_reconnection(),
@@ -157,9 +200,13 @@ impl Observer for Checker {
                 .and_then(|()| raft.try_rare_inputs(now, member.raft())),
             Observation::Outputs(outputs) => replica.finish(now, member, outputs),
         };
-        if let Err(text) = result {
-            self.broken.0.get_or_init(|| text);
-            self.rules = None;
+        match result {
+            Ok(()) => {}
+            Err(Breach { class: Class::Suspicion, text }) => _ = self.broken.missed_policy.set(text),
+            Err(Breach { class: Class::Contradiction, text }) => {
+                _ = self.broken.unsafe_step.set(text);
+                self.rules = None;
+            }
         }
     }
 }

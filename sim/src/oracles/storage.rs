@@ -82,7 +82,7 @@ pub(crate) fn check_boot_result(member: usize, machine: &Machine, process: &Proc
         BootResult::DiscardFinished { .. } if had_partial_start => {}
         BootResult::DiscardFinished { .. } => {
             return Err(Oracle::Recovery
-                .suspicion(format!("member {member} finishes discarding a log that it never began to discard")));
+                .violation(format!("member {member} finishes discarding a log that it never began to discard")));
         }
         // An earlier start detected the damage, and died after it had begun the log of a new incarnation.
         BootResult::Opened if had_partial_start && process.status().recovery_state != RecoveryState::Normal => {}
@@ -107,7 +107,7 @@ pub(crate) fn check_log_was_replaceable(env: &Env, member: usize, process: &Proc
     let needed = if env.setup.churn.is_some() { 1 } else { env.setup.members / 2 + 1 };
     if has_discarded && !env.machines[member].damage.is_excluded && running < needed {
         let text = format!("member {member} discards its log while only {running} other members run");
-        return Err(Oracle::Recovery.suspicion(text));
+        return Err(Oracle::Recovery.violation(text));
     }
     Ok(())
 }
@@ -123,5 +123,5 @@ pub(crate) fn check_state_survives(env: &Env, member: usize) -> Verdict {
     }
     let text =
         format!("the durable log of member {member} depends on state generation {generation}, which no longer exists");
-    Err(Oracle::Backend.suspicion(text))
+    Err(Oracle::Backend.violation(text))
 }

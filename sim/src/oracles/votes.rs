@@ -33,7 +33,7 @@ impl Votes {
             return Ok(());
         }
         let text = format!("{id} leads term {} with the votes of {votes:?}, in {:?}", status.term, status.config);
-        Err(Oracle::Votes.suspicion(text))
+        Err(Oracle::Votes.violation(text))
     }
 }
 

@@ -60,7 +60,11 @@ pub(super) fn check_failures(cluster: &Cluster) -> Outcome {
     let is_lasting = cluster.refused_since.values().any(|since| since + 10 * MINUTE < cluster.now);
     let is_reported = cluster.report().failing.iter().any(|(_, time)| time.as_secs() >= 5 * 60);
     let condition = cluster.bucket.condition;
-    require!(is_reported || !is_lasting || condition == Condition::Flaky, "{condition:?} gives {:?}", cluster.report());
+    suspect_unless!(
+        is_reported || !is_lasting || condition == Condition::Flaky,
+        "{condition:?} gives {:?}",
+        cluster.report()
+    );
     Ok(())
 }
 
@@ -69,7 +73,7 @@ impl Oracle {
     pub(super) fn check_day(&mut self, cluster: &mut Cluster, faults: &[Nanos], rng: &mut Rng) -> Outcome {
         let (now, report) = (cluster.now, cluster.report());
         let has_all = report.restorable.map(|point| point.revision) == Some(self.revision_at(now));
-        require!(has_all && report.failing.is_empty(), "the archive has not recovered: {report:?}");
+        suspect_unless!(has_all && report.failing.is_empty(), "the archive has not recovered: {report:?}");
         let retention = cluster.config.retention.map_or(0, |retention| retention.as_secs() * SECOND);
         self.check_costs(cluster, faults.len(), retention)?;
 
@@ -81,7 +85,7 @@ impl Oracle {
         let timelines = read_timelines(objects)?;
         let [timeline] = &timelines[..] else { return Err("the cluster has left its timeline".into()) };
         let oldest = self.time_of(timeline.bases().next().ok_or("there is no base")?.revision);
-        require!(now <= oldest + retention + OVERDUE_MAX, "a base of day {} has not expired", oldest / DAY);
+        suspect_unless!(now <= oldest + retention + OVERDUE_MAX, "a base of day {} has not expired", oldest / DAY);
         // A clock that is ahead may shorten the retention by one base interval.
         self.check_retained(timeline, (now + DAY).saturating_sub(retention))?;
         for sample in 0..6 {
@@ -110,14 +114,14 @@ impl Oracle {
     fn check_costs(&mut self, cluster: &mut Cluster, faults: usize, retention: Nanos) -> Outcome {
         let (costs, objects) = (std::mem::take(&mut cluster.costs), cluster.bucket.objects.0.len());
         let requests_max = DAILY_REQUESTS_MAX + 4 * costs.writes + self.objects.saturating_sub(objects);
-        require!(costs.requests <= requests_max || faults > 0, "too many requests: {costs:?}");
-        require!(costs.names_max <= NAMES_MAX && costs.head_versions <= DAILY_HEAD_VERSIONS_MAX, "{costs:?}");
+        suspect_unless!(costs.requests <= requests_max || faults > 0, "too many requests: {costs:?}");
+        suspect_unless!(costs.names_max <= NAMES_MAX && costs.head_versions <= DAILY_HEAD_VERSIONS_MAX, "{costs:?}");
         let allowance = DAILY_OBJECTS_MAX + costs.writes / 50 + costs.writes.min(faults * FAULT_OBJECTS_MAX);
-        require!(objects <= self.objects + allowance, "the objects grow from {} to {objects}", self.objects);
+        suspect_unless!(objects <= self.objects + allowance, "the objects grow from {} to {objects}", self.objects);
         self.objects = objects;
         self.allowances.push(allowance);
         let days = usize::try_from((retention + OVERDUE_MAX) / DAY)?;
-        require!(objects <= self.allowances.iter().rev().take(days).sum(), "the archive has {objects} objects");
+        suspect_unless!(objects <= self.allowances.iter().rev().take(days).sum(), "the archive has {objects} objects");
         Ok(())
     }
 
@@ -129,7 +133,7 @@ impl Oracle {
         };
         let (first, ranges) = (self.revision_at(*start), timeline.ranges());
         let is_kept = ranges[0].first.revision <= first || self.is_near_crash(first);
-        guarantee!(is_kept, "revision {first} of day {} has expired", start / DAY);
+        require!(is_kept, "revision {first} of day {} has expired", start / DAY);
         for (range, next) in ranges.iter().zip(&ranges[1..]).filter(|(range, _)| range.last.revision >= first) {
             let is_known = timeline.is_known_gap(range.last, next.first) && self.is_near_crash(range.last.revision);
             require!(is_known, "a gap follows {range}");
@@ -222,6 +226,6 @@ fn check_export(timeline: &Timeline, objects: &mut Objects, time: WallTime, revi
     let mut kvs = restored.store.view().range(&restored.backend.snapshot(), &all).map_err(|it| it.to_string())?.kvs;
     kvs.sort_by_key(|kv| kv.mod_revision);
     let expected = ((revision.0 - KEYS + 1).max(2)..=revision.0).map(|it| Blob::copy(it.to_string().as_bytes()));
-    guarantee!(kvs.iter().map(|kv| kv.value.clone()).eq(expected), "{time} is exported as {kvs:?}");
+    require!(kvs.iter().map(|kv| kv.value.clone()).eq(expected), "{time} is exported as {kvs:?}");
     Ok(())
 }

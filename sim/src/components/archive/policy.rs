@@ -54,7 +54,7 @@ pub(crate) fn keys(rng: &mut Rng) -> Outcome {
                 Vec::from_iter(cluster.names("").into_iter().filter(|it| holds_data(it) && !earlier.contains(it)));
             let found = Vec::from_iter(added.iter().map(|name| cluster.keys.get(name)));
             let is_right = !found.is_empty() && found.iter().all(|keys| *keys == expected.as_ref());
-            guarantee!(is_right, "{:?} encrypt for {found:?}, and not for {expected:?}", cluster.flags);
+            require!(is_right, "{:?} encrypt for {found:?}, and not for {expected:?}", cluster.flags);
         }
     }
     Ok(())
@@ -100,10 +100,17 @@ pub(crate) fn late_member(rng: &mut Rng) -> Outcome {
     forget_keys(&mut forgetful, rng)?;
     plain.load(2, MINUTE);
     require!(plain.report().encrypted_neighbor.is_none(), "a plain timeline counts as encrypted");
-    require!(plain.report().is_current, "an unencrypted archive waits for the last member: {:?}", plain.report());
+    suspect_unless!(
+        plain.report().is_current,
+        "an unencrypted archive waits for the last member: {:?}",
+        plain.report()
+    );
     encrypted.load(2, HOUR);
     let error = encrypted.report().error.as_ref();
-    require!(error.is_some_and(|it| it.contains("--archive-recipients")), "a leader without keys reports {error:?}");
+    suspect_unless!(
+        error.is_some_and(|it| it.contains("--archive-recipients")),
+        "a leader without keys reports {error:?}"
+    );
     finalize_with(&mut encrypted, "key")
 }
 
@@ -119,16 +126,19 @@ fn forget_keys(cluster: &mut Cluster, rng: &mut Rng) -> Outcome {
         cluster.load(2, MINUTE);
         cluster.bucket.condition = Condition::Healthy;
         cluster.load(1, MINUTE);
-        guarantee!(cluster.names("") == objects, "plaintext is uploaded beside an encrypted timeline");
+        require!(cluster.names("") == objects, "plaintext is uploaded beside an encrypted timeline");
         let report = cluster.report();
-        require!(report.encrypted_neighbor == Some(former) && report.error.is_some(), "the leader has {report:?}");
+        suspect_unless!(
+            report.encrypted_neighbor == Some(former) && report.error.is_some(),
+            "the leader has {report:?}"
+        );
     }
     require!(cluster.order(Job::Base).is_some_and(|it| it.is_err()), "an order for a base is not refused");
     cluster.bucket.objects.0.clear();
     cluster.load(2, MINUTE);
     let report = cluster.report();
     let has_begun = report.is_current && report.gaps == 0 && report.encrypted_neighbor.is_none();
-    require!(has_begun, "after the deletion of the encrypted timeline, the leader has {report:?}");
+    suspect_unless!(has_begun, "after the deletion of the encrypted timeline, the leader has {report:?}");
     Ok(())
 }
 
@@ -149,7 +159,7 @@ pub(crate) fn retention(rng: &mut Rng) -> Outcome {
     cluster.elect(first);
     let oldest = cluster.names("/base/").remove(0);
     cluster.load(4, 12 * HOUR);
-    guarantee!(!cluster.names(&oldest).is_empty(), "a leader deletes states within its own retention");
+    require!(!cluster.names(&oldest).is_empty(), "a leader deletes states within its own retention");
 
     cluster.flags[first].retention = None;
     restart(&mut cluster, first, rng);
@@ -169,7 +179,7 @@ pub(crate) fn forgotten_retention(rng: &mut Rng) -> Outcome {
         cluster.load(1, HOUR);
     }
     cluster.order(Job::Expire(date(cluster.now, 0))).ok_or("the expiry does not end")??;
-    guarantee!(!cluster.names(&oldest).is_empty(), "the default of an omitted flag has shortened the retention");
+    require!(!cluster.names(&oldest).is_empty(), "the default of an omitted flag has shortened the retention");
     Ok(())
 }
 
@@ -187,14 +197,17 @@ pub(crate) fn timeline(rng: &mut Rng) -> Outcome {
     cluster.bucket.condition = Condition::Healthy;
     cluster.load(1, MINUTE);
     let report = cluster.report();
-    require!(report.timeline == timeline && report.is_current, "after the loss of {lost:?}, the leader has {report:?}");
+    suspect_unless!(
+        report.timeline == timeline && report.is_current,
+        "after the loss of {lost:?}, the leader has {report:?}"
+    );
 
     let lost = one_of(rng, &["nothing", "/base/", ""]);
     cluster.bucket.objects.0.retain(|name, _| !name.contains(lost));
     cluster.elect(cluster.leader);
     cluster.load(1, MINUTE);
     let report = cluster.report();
-    require!(report.gaps == u64::from(lost != "nothing"), "a new leader that lacks {lost:?} has {report:?}");
+    suspect_unless!(report.gaps == u64::from(lost != "nothing"), "a new leader that lacks {lost:?} has {report:?}");
     Ok(())
 }
 

@@ -60,20 +60,20 @@ pub(crate) fn locked_young_objects(rng: &mut Rng) -> Outcome {
     cluster.bucket.condition = Condition::LockedFrom(cluster.timeline().ranges()[0].last.index);
     cluster.load(600, 5 * SECOND);
     cluster.load(5, 6 * HOUR);
-    require!(cluster.is_failing(Task::Deletion), "the refused deletions are not reported");
-    require!(cluster.names(&oldest).is_empty(), "{oldest} has not expired");
+    suspect_unless!(cluster.is_failing(Task::Deletion), "the refused deletions are not reported");
+    suspect_unless!(cluster.names(&oldest).is_empty(), "{oldest} has not expired");
     Ok(())
 }
 
 pub(crate) fn lifecycle_rule(rng: &mut Rng) -> Outcome {
     let mut cluster = aged(4 + rng.below(5), rng.next_u64());
-    require!(cluster.report().gaps == 0, "expiry counts as a loss");
+    suspect_unless!(cluster.report().gaps == 0, "expiry counts as a loss");
     cluster.load(1, 2 * HOUR);
     for name in cluster.names("/base/").iter().rev().skip(2) {
         cluster.bucket.objects.0.remove(name);
     }
     cluster.load(1, 3 * HOUR);
-    require!(cluster.report().gaps == 1, "the loss of the oldest bases gives {:?}", cluster.report());
+    suspect_unless!(cluster.report().gaps == 1, "the loss of the oldest bases gives {:?}", cluster.report());
     Ok(())
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn damage_before_election(rng: &mut Rng) -> Outcome {
     }
     cluster.elect(below(rng, MEMBERS));
     cluster.load(6, 10 * SECOND);
-    require!(cluster.report().gaps == u64::from(is_lost), "the new leader reports {:?}", cluster.report());
+    suspect_unless!(cluster.report().gaps == u64::from(is_lost), "the new leader reports {:?}", cluster.report());
     restore(&cluster.timeline(), Target::Latest, &mut cluster.bucket.objects, &mut SimBackends::new(Rng::new(0), 1))?;
     Ok(())
 }
@@ -96,10 +96,10 @@ pub(crate) fn unreadable_merges(rng: &mut Rng) -> Outcome {
     let mut cluster = aged(0, rng.next_u64());
     cluster.bucket.condition = Condition::Unreadable("/log/");
     cluster.load(30, 20 * MINUTE);
-    require!(cluster.is_failing(Task::Merge), "merging has stopped silently");
+    suspect_unless!(cluster.is_failing(Task::Merge), "merging has stopped silently");
     cluster.bucket.condition = Condition::Healthy;
     cluster.load(1, 3 * HOUR);
-    require!(cluster.report().failing.is_empty(), "the report does not end: {:?}", cluster.report());
+    suspect_unless!(cluster.report().failing.is_empty(), "the report does not end: {:?}", cluster.report());
     Ok(())
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn unreadable_bases(rng: &mut Rng) -> Outcome {
     cluster.bucket.condition = Condition::Unreadable("/base/");
     cluster.load(12, HOUR);
     let bases = cluster.names("-last").len();
-    require!(cluster.is_failing(Task::Base) && bases < 20, "half a day has left {bases} bases");
+    suspect_unless!(cluster.is_failing(Task::Base) && bases < 20, "half a day has left {bases} bases");
     Ok(())
 }
 
@@ -118,7 +118,7 @@ pub(crate) fn merged_clock_step(rng: &mut Rng) -> Outcome {
     cluster.set_clock(cluster.leader, if rng.chance(1, 2) { 60 } else { -60 });
     cluster.load(20, 10 * SECOND);
     cluster.load(1, 2 * HOUR);
-    require!(cluster.names("/log/").len() < 10, "nothing was merged");
+    suspect_unless!(cluster.names("/log/").len() < 10, "nothing was merged");
     require!(!cluster.timeline().clock_steps().is_empty(), "the step of the clock is invisible");
     Ok(())
 }
@@ -132,7 +132,7 @@ pub(crate) fn corrected_clock(rng: &mut Rng) -> Outcome {
     cluster.set_clock(cluster.leader, 0);
     cluster.load(40, 5 * SECOND);
     let state = state_at(&cluster.timeline(), during, &mut cluster.bucket.objects);
-    guarantee!(matches!(state, Err(ReadError::Ambiguous { .. })), "a time under a wrong clock gives {state:?}");
+    require!(matches!(state, Err(ReadError::Ambiguous { .. })), "a time under a wrong clock gives {state:?}");
     state_at(&cluster.timeline(), date(cluster.now - MINUTE, 0), &mut cluster.bucket.objects)?;
     Ok(())
 }
@@ -147,7 +147,7 @@ pub(crate) fn step_within_pause(rng: &mut Rng) -> Outcome {
     }
     cluster.load(20, 10 * SECOND);
     let state = state_at(&cluster.timeline(), repeated, &mut cluster.bucket.objects);
-    guarantee!(matches!(state, Err(ReadError::Ambiguous { .. })), "a time that was shown twice gives {state:?}");
+    require!(matches!(state, Err(ReadError::Ambiguous { .. })), "a time that was shown twice gives {state:?}");
     state_at(&cluster.timeline(), earlier, &mut cluster.bucket.objects)?;
     Ok(())
 }
@@ -208,9 +208,9 @@ pub(crate) fn damaged_fork(rng: &mut Rng) -> Outcome {
     copy.bucket.objects.0.extend(original.bucket.objects.0);
 
     let (timeline, objects) = (copy.timeline(), &mut copy.bucket.objects);
-    guarantee!(forks(&timeline, objects)?.len() == 1, "a lost segment hides the fork");
+    require!(forks(&timeline, objects)?.len() == 1, "a lost segment hides the fork");
     let error = restore(&timeline.branch(writer), Target::Latest, objects, &mut SimBackends::new(Rng::new(0), 1)).err();
-    guarantee!(matches!(error, Some(ReadError::Unrestorable { .. })), "the end of a broken branch gives {error:?}");
+    require!(matches!(error, Some(ReadError::Unrestorable { .. })), "the end of a broken branch gives {error:?}");
     Ok(())
 }
 
@@ -253,9 +253,9 @@ pub(crate) fn bases_with_wrong_clock(rng: &mut Rng) -> Outcome {
         cluster.order(Job::Base).ok_or("the order does not end")??;
     }
     cluster.load(1, HOUR);
-    guarantee!(!cluster.names(&oldest).is_empty(), "a clock that has been wrong for five hours expires a base");
+    require!(!cluster.names(&oldest).is_empty(), "a clock that has been wrong for five hours expires a base");
     cluster.load(8, 12 * HOUR);
-    require!(cluster.names(&oldest).is_empty(), "a clock that has stayed ahead for four days is not trusted");
+    suspect_unless!(cluster.names(&oldest).is_empty(), "a clock that has stayed ahead for four days is not trusted");
     Ok(())
 }
 
@@ -267,11 +267,11 @@ pub(crate) fn ordered_base(rng: &mut Rng) -> Outcome {
         let (outcome, timeline) = (cluster.order(Job::Base).ok_or("the order does not end")?, cluster.timeline());
         let is_stored = timeline.bases().last().map(|it| it.index) == timeline.ranges().pop().map(|it| it.last.index);
         let is_right = outcome.is_ok() == is_stored && is_stored == (condition == Condition::Healthy);
-        require!(is_right, "{condition:?} gives {outcome:?} and {:?}", cluster.names("/base/"));
+        suspect_unless!(is_right, "{condition:?} gives {outcome:?} and {:?}", cluster.names("/base/"));
     }
     cluster.kept_bytes = 1 << 30;
     cluster.load(1, MINUTE);
-    require!(cluster.order(Job::Base) != Some(Ok(())), "a base continues although it keeps too much old data");
+    suspect_unless!(cluster.order(Job::Base) != Some(Ok(())), "a base continues although it keeps too much old data");
     Ok(())
 }
 
@@ -301,7 +301,7 @@ pub(crate) fn quiet_original(rng: &mut Rng) -> Outcome {
     let report = original.report();
     require!(report.forked == Some(shared) && report.is_current, "the original reports {report:?}");
     let names = original.names("");
-    guarantee!(copy.names("").iter().all(|name| names.contains(name)), "the other side has lost objects");
+    require!(copy.names("").iter().all(|name| names.contains(name)), "the other side has lost objects");
     Ok(())
 }
 
@@ -334,7 +334,7 @@ pub(crate) fn lagging_successor(rng: &mut Rng) -> Outcome {
                 continue;
             }
             let named = named?;
-            guarantee!(named.revision == revision, "the time of revision {revision} gives {named:?}");
+            require!(named.revision == revision, "the time of revision {revision} gives {named:?}");
         }
     }
     Ok(())
@@ -351,7 +351,10 @@ pub(crate) fn slow_head(rng: &mut Rng) -> Outcome {
     cluster.elect(1);
     cluster.load(1, 10 * MINUTE);
     let report = cluster.report();
-    require!(report.timeline == timeline && report.is_current && report.error.is_none(), "the leader has {report:?}");
+    suspect_unless!(
+        report.timeline == timeline && report.is_current && report.error.is_none(),
+        "the leader has {report:?}"
+    );
     Ok(())
 }
 
@@ -360,12 +363,12 @@ pub(crate) fn previewed_expiry(rng: &mut Rng) -> Outcome {
     cluster.set_clock(cluster.leader, ahead);
     let (before, today) = (cluster.names(""), date(cluster.now, ahead));
     cluster.order(Job::Preview(today)).ok_or("the preview does not end")??;
-    guarantee!(cluster.names("") == before, "the preview has changed the archive");
+    require!(cluster.names("") == before, "the preview has changed the archive");
     let preview = cluster.report().preview;
     cluster.order(Job::Expire(today)).ok_or("the expiry does not end")??;
     let (deleted, first) = (before.len() - cluster.names("").len(), cluster.timeline().bases().next());
-    require!(deleted as u64 == preview.objects, "{deleted} objects expire after {preview:?}");
-    require!(deleted == 0 || preview.first == first, "the archive starts at {first:?} after {preview:?}");
-    require!(cluster.report().oldest == first, "the archive starts at {first:?}, unlike {:?}", cluster.report());
+    suspect_unless!(deleted as u64 == preview.objects, "{deleted} objects expire after {preview:?}");
+    suspect_unless!(deleted == 0 || preview.first == first, "the archive starts at {first:?} after {preview:?}");
+    suspect_unless!(cluster.report().oldest == first, "the archive starts at {first:?}, unlike {:?}", cluster.report());
     Ok(())
 }

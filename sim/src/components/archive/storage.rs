@@ -42,7 +42,7 @@ pub(crate) fn empty_member(rng: &mut Rng) -> Outcome {
             _ => false,
         };
         let is_right = found == expected || (is_excused && bucket.condition != Condition::Healthy);
-        guarantee!(is_right, "{:?} storage gives {found:?}, not {expected:?}", bucket.condition);
+        require!(is_right, "{:?} storage gives {found:?}, not {expected:?}", bucket.condition);
     }
 
     // A leader claims the timeline of an earlier release.
@@ -60,19 +60,23 @@ pub(crate) fn unshared(rng: &mut Rng) -> Outcome {
     let (mut cluster, stray) = (aged(0, rng.next_u64()), 1 + below(rng, MEMBERS - 1));
     cluster.raise_level(LEVEL);
     cluster.load(1, MINUTE);
-    require!(cluster.run_followers(60).is_empty(), "a follower misses a shared archive");
+    suspect_unless!(cluster.run_followers(60).is_empty(), "a follower misses a shared archive");
 
     // The stray storage is empty, or has the timeline as a former leader has left it.
     let has_head = rng.chance(1, 2);
     cluster.stray = Some((stray, if has_head { cluster.bucket.objects.clone() } else { Objects::default() }));
     cluster.elect(cluster.leader);
-    guarantee!(cluster.run_followers(if has_head { 70 } else { 10 }) == [stray], "member {stray} is not reported");
+    require!(cluster.run_followers(if has_head { 70 } else { 10 }) == [stray], "member {stray} is not reported");
     cluster.run_followers(60);
     cluster.costs.requests = 0;
     cluster.run_followers(600);
-    require!(cluster.costs.requests <= 25, "the members send {} requests in ten minutes", cluster.costs.requests);
+    suspect_unless!(
+        cluster.costs.requests <= 25,
+        "the members send {} requests in ten minutes",
+        cluster.costs.requests
+    );
 
     cluster.stray = None;
-    require!(cluster.run_followers(65).is_empty(), "the report outlasts its cause");
+    suspect_unless!(cluster.run_followers(65).is_empty(), "the report outlasts its cause");
     Ok(())
 }

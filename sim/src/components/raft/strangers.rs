@@ -155,6 +155,6 @@ pub(super) fn new_cluster(rng: &mut Rng) -> Outcome {
     solo.sync();
     same!("the name of member 1", solo.status().config.voters[&id(1)], disk(latest));
     let deadline = solo.deadline();
-    require!((solo.now..solo.now + TIMEOUT).contains(&deadline), "the first election is at {deadline:?}");
+    suspect_unless!((solo.now..solo.now + TIMEOUT).contains(&deadline), "the first election is at {deadline:?}");
     Ok(())
 }

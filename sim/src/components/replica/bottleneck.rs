@@ -33,14 +33,20 @@ pub(super) fn overtaken(rng: &mut Rng) -> Outcome {
         puts.extend((0..2).map(|_| cluster.ask(ONE, command(put(20_000)))));
         deliver_late(&mut cluster, &mut in_flight);
     }
-    require!(cluster[ONE].store.view().lease(lease).is_some(), "the lease expires before the leader defers writes");
+    suspect_unless!(
+        cluster[ONE].store.view().lease(lease).is_some(),
+        "the lease expires before the leader defers writes"
+    );
     let count = PUTS_MIN + below(rng, 100);
     puts.extend(cluster.ask_all(ONE, (0..count).map(|_| command(put(1_000))).collect()));
-    require!(cluster[ONE].replica.defers_own_writes(), "a leader with slow links defers no write");
+    suspect_unless!(cluster[ONE].replica.defers_own_writes(), "a leader with slow links defers no write");
     for _ in 0..STAGE_HEARTBEATS {
         deliver_late(&mut cluster, &mut in_flight);
     }
-    require!(cluster[ONE].store.view().lease(lease).is_none(), "the lease does not expire behind deferred writes");
+    suspect_unless!(
+        cluster[ONE].store.view().lease(lease).is_none(),
+        "the lease does not expire behind deferred writes"
+    );
     cluster.resume(ONE);
     cluster.run(5 * SECOND);
     same!(

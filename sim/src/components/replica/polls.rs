@@ -52,7 +52,7 @@ pub(super) fn fallback(rng: &mut Rng) -> Outcome {
     cluster[TWO].journal.clear();
     (0..100).for_each(|_| _ = cluster.request(TWO, Request::ReadIndex));
     let polls = cluster[TWO].count(POLLS) / 4;
-    require!((1..10).contains(&polls), "a burst of 100 reads after the pause has {polls} polls");
+    suspect_unless!((1..10).contains(&polls), "a burst of 100 reads after the pause has {polls} polls");
 
     let mut cluster = Cluster::elect(5, SECOND, rng, |_, it| it.raft.feature_level_max = FeatureLevel(7));
     let read = cluster.request(TWO, Request::ReadIndex);

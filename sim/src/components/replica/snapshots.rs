@@ -79,7 +79,7 @@ pub(super) fn resend(rng: &mut Rng) -> Outcome {
         cluster.run(SECOND - NANO);
         same!("the chunks that are repeated without a probe", intercept(&mut cluster).len(), 0);
         cluster.run(NANO);
-        require!(intercept(&mut cluster) == [sent.clone()], "a lost chunk is not repeated once");
+        suspect_unless!(intercept(&mut cluster) == [sent.clone()], "a lost chunk is not repeated once");
     }
     if rng.chance(1, 2) {
         sent = restart_receiver(&mut cluster, sent)?;
@@ -167,7 +167,7 @@ pub(super) fn window(rng: &mut Rng) -> Outcome {
         }
     }
     let is_right = if is_older_build { rounds.iter().all(|it| *it <= 1) } else { is_lossy || rounds.len() <= 6 };
-    require!(is_right, "the chunks per round trip are {rounds:?}");
+    suspect_unless!(is_right, "the chunks per round trip are {rounds:?}");
     same!("the transfers", cluster[ONE].count(SENDER_ENDS), 1);
     same!("the restored state", cluster[THREE].store.hash(), cluster[ONE].store.hash());
     Ok(())

@@ -50,7 +50,7 @@ fn perform(ending: &mut Ending<'_>, drill: Drill) -> Checked {
     require!(after.id() == before.id() && has_no_gap, "the archive continues {old:?} with {new:?}");
     let leaders = 1 + ending.world.oracles.consensus.terms_led() - terms;
     let bases_max = if has_distant_dates(ending, &before) { leaders } else { 0 };
-    require!(
+    suspect_unless!(
         has_frequent_bases(ending) || puts(ending, "-last").len() <= bases_max,
         "a base is taken before it is due"
     );
@@ -109,30 +109,37 @@ fn steady_load(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
         }
         let due = states.iter().rfind(|(time, _)| now.since(*time) > delay_max).map(|(_, revision)| *revision);
         let is_timely = report.restorable.map(|point| point.revision) >= due && report.age <= delay_max;
-        require!(is_timely && report.error.is_none(), "{due:?} is due, but the leader has {report:?}");
+        suspect_unless!(is_timely && report.error.is_none(), "{due:?} is due, but the leader has {report:?}");
     }
     let (segments, bases) = (puts(ending, "/log/"), puts(ending, "-last").len());
     let by_size = 4 * segments.iter().sum::<usize>() / config.object_bytes;
     let by_time = usize::try_from(SECONDS / config.segment_interval.as_secs()).expect("few segments");
     // A merged segment repeats at least two others.
-    require!(segments.len() <= (by_time + by_size + bases + 3) * 3 / 2, "{} segments are uploaded", segments.len());
-    require!(segments.iter().all(|bytes| *bytes < 5 * config.object_bytes), "a segment is too large");
-    require!(puts(ending, "heads/").len() <= 3, "the head is replaced too often");
+    suspect_unless!(
+        segments.len() <= (by_time + by_size + bases + 3) * 3 / 2,
+        "{} segments are uploaded",
+        segments.len()
+    );
+    suspect_unless!(segments.iter().all(|bytes| *bytes < 5 * config.object_bytes), "a segment is too large");
+    suspect_unless!(puts(ending, "heads/").len() <= 3, "the head is replaced too often");
     // A part ends with the row that reaches the limit.
     let part_bytes_max = config.object_bytes + 4_000.max(config.object_bytes / 2 + row_bytes_max);
-    require!(puts(ending, "/base/").iter().all(|bytes| *bytes < part_bytes_max), "a part of a base is too large");
+    suspect_unless!(
+        puts(ending, "/base/").iter().all(|bytes| *bytes < part_bytes_max),
+        "a part of a base is too large"
+    );
 
     let listed = ending.list(timeline.id())?;
     let range = *listed.ranges().last().ok_or("nothing is restorable")?;
     if has_frequent_bases(ending) {
-        require!((3..=6).contains(&bases), "{bases} bases are uploaded");
+        suspect_unless!((3..=6).contains(&bases), "{bases} bases are uploaded");
     }
     // After a clock has gone back, one time can name several states, and earlier bases are not old yet.
     if has_later_dates {
         return Ok(());
     }
     if has_frequent_bases(ending) && config.retention.is_some() {
-        require!(listed.bases().next() > timeline.bases().next(), "nothing expires");
+        suspect_unless!(listed.bases().next() > timeline.bases().next(), "nothing expires");
     }
     for _ in 0..4 {
         let (time, revision) = one_of(&mut ending.rng, &states);
@@ -152,7 +159,7 @@ fn no_load(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     ending.archive().requests.clear();
     ending.archive().bucket.objects.0.remove(&head);
     ending.run_idle(9 * SECOND)?;
-    require!(ending.archive().bucket.objects.0.contains_key(&head), "the lost head is not replaced");
+    suspect_unless!(ending.archive().bucket.objects.0.contains_key(&head), "the lost head is not replaced");
     // A cluster that has leases writes by itself.
     let is_idle = committed == ending.world.oracles.consensus.last_committed();
     let uploads = puts(ending, "/").len();
@@ -160,7 +167,7 @@ fn no_load(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     // Each follower may miss the head until it is replaced.
     let lookups_max = 2 + 9_000 / ending.archive().settings.config.handover.as_millis();
     let reads_max = 4 + (ending.env().machines.len() as u128 - 1) * lookups_max;
-    require!(
+    suspect_unless!(
         !is_idle || (uploads == 1 && reads as u128 <= reads_max),
         "an idle cluster sends {uploads} puts and {reads} gets"
     );
@@ -175,9 +182,9 @@ fn outage(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
     ending.run_with_load(12 * SECOND)?;
     let report = ending.report()?;
     let has_age = (11_000..=12_000).contains(&report.age.as_millis());
-    require!(has_age && report.error.is_some() && !report.is_current, "the leader has {report:?}");
+    suspect_unless!(has_age && report.error.is_some() && !report.is_current, "the leader has {report:?}");
     let segments = puts(ending, "/log/").len();
-    require!((expected.0..=expected.1).contains(&segments), "{segments} segments are sent");
+    suspect_unless!((expected.0..=expected.1).contains(&segments), "{segments} segments are sent");
     Ok(())
 }
 
@@ -194,7 +201,7 @@ fn failover(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
     ending.run_idle(2 * SECOND)?;
     ending.archive().bucket.objects.0.remove(UNREADABLE_HEAD);
     let report = ending.report()?;
-    require!(report.restorable.is_some_and(|it| it.revision >= revision), "the new leader has {report:?}");
+    suspect_unless!(report.restorable.is_some_and(|it| it.revision >= revision), "the new leader has {report:?}");
     Ok(())
 }
 
@@ -230,7 +237,7 @@ fn clean_stop(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
         Ok(machine.process.is_none())
     })?;
     ending.run_idle(SECOND)?;
-    require!(ending.env().machines[leader].archiver.is_none(), "the archiver delays the stop");
+    suspect_unless!(ending.env().machines[leader].archiver.is_none(), "the archiver delays the stop");
     let listed = ending.list(timeline.id())?;
     let last = ending.audit().restore(&listed, Target::Latest)?.ok().map(|it| it.point.index);
     require!(last >= applied, "the archive ends at {last:?}, but the member had applied {applied:?}");
@@ -259,14 +266,17 @@ fn late_mount(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     let attempts_max = 2 + 8_400 / ending.archive().settings.config.handover.as_millis();
     let requests = ending.archive().requests.len();
     let requests_max = (1 + ending.env().machines.len() as u128) * attempts_max;
-    require!(requests as u128 <= requests_max, "{requests} requests are sent");
+    suspect_unless!(requests as u128 <= requests_max, "{requests} requests are sent");
     require!(puts(ending, "heads/").len() == puts(ending, "/").len(), "data is sent before a head is stored");
     // A mount between a listing and the next put is not noticed.
     ending.wait("a pause", |ending| Ok(ending.archive().bucket.is_idle()))?;
     let end = timeline.ranges().last().ok_or("nothing is restorable")?.last;
     let after = ending.settle()?;
-    require!(has_frequent_bases(ending) || after.changes_writer_at(end), "the writer has not changed at {end:?}");
-    require!(
+    suspect_unless!(
+        has_frequent_bases(ending) || after.changes_writer_at(end),
+        "the writer has not changed at {end:?}"
+    );
+    suspect_unless!(
         after.ranges().last().is_some_and(|it| !after.changes_writer_at(it.last)),
         "the writer changes at the end"
     );
@@ -280,14 +290,14 @@ fn locked_bucket(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
     let deleted = |action: &Action| if let Action::Delete(name) = action { Some(name.clone()) } else { None };
     let names = Vec::from_iter(ending.archive().requests.iter().filter_map(deleted));
     ending.run_idle(STEP)?;
-    require!(names.len() <= 9, "the deletions are {names:?}");
-    require!(puts(ending, "-last").len() >= 2, "no bases are taken");
+    suspect_unless!(names.len() <= 9, "the deletions are {names:?}");
+    suspect_unless!(puts(ending, "-last").len() >= 2, "no bases are taken");
     let report = ending.report()?;
-    require!(names.is_empty() == report.error.is_none(), "the leader has {report:?}");
+    suspect_unless!(names.is_empty() == report.error.is_none(), "the leader has {report:?}");
     ending.run_idle(4 * SECOND)?;
     let is_reported =
         ending.report()?.failing.iter().any(|(task, time)| *task == Task::Deletion && time.as_secs() >= 3);
-    require!(names.is_empty() || is_reported, "the leader has {:?}", ending.report()?);
+    suspect_unless!(names.is_empty() || is_reported, "the leader has {:?}", ending.report()?);
     ending.archive().bucket.condition = Condition::Healthy;
     ending.wait("the end of the report", |ending| Ok(ending.report()?.failing.is_empty()))
 }
@@ -313,9 +323,13 @@ fn orders(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
     for job in [Job::Base, Job::Preview(WallTime(u64::MAX)), Job::Expire(WallTime(u64::MAX))] {
         let is_possible = job == Job::Base || ending.archive().settings.config.retention.is_some();
         let machine = &mut ending.world.env.machines[leader];
-        let order =
-            machine.archiver.as_mut().ok_or("the leader is down")?.archiver.order(machine.clock.read(ending.now), job);
-        require!(order.is_ok() == is_possible, "the order is {order:?}");
+        let order = machine
+            .archiver
+            .as_mut()
+            .ok_or_else(|| Failure::suspicion("the leader is down"))?
+            .archiver
+            .order(machine.clock.read(ending.now), job);
+        suspect_unless!(order.is_ok() == is_possible, "the order is {order:?}");
         let Ok(order) = order else { continue };
         ending.wait("the order", |ending| {
             let machine = &ending.world.env.machines[leader];
@@ -323,7 +337,7 @@ fn orders(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
                 machine.archiver.as_ref().and_then(|it| it.archiver.outcome(machine.clock.read(ending.now), order));
             Ok(outcome.transpose()?.is_some())
         })?;
-        require!(!puts(ending, "-last").is_empty() && ending.report()?.base >= before.base, "no base is taken");
+        suspect_unless!(!puts(ending, "-last").is_empty() && ending.report()?.base >= before.base, "no base is taken");
     }
     Ok(())
 }
@@ -343,7 +357,7 @@ fn full_disk(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
     let sent = Vec::from_iter(ending.archive().requests.iter().filter_map(part).filter(|name| is_long(name)));
     let is_read_back =
         ending.archive().requests.iter().any(|action| matches!(action, Action::Get(name) if sent.contains(name)));
-    require!(!is_read_back && sent.len() <= 2, "a base continues");
+    suspect_unless!(!is_read_back && sent.len() <= 2, "a base continues");
     disk.set_usage(DiskUsage::default(), 0);
     Ok(())
 }

@@ -281,7 +281,7 @@ impl TrialCluster {
                 break;
             }
         }
-        process.broken_rule.check(member).map_err(|violation| violation.description().to_owned())?;
+        process.broken_rule.check(member).map_err(|violation| violation.class.error(violation.text))?;
         require!(actions.diverged.is_none(), "the state of member {member} has diverged");
         node.is_excluded |= actions.is_excluded;
         for frame in actions.frames {

@@ -27,7 +27,7 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     cluster.nodes[follower].stall = Stall::Never;
     let last = cluster.processes().map(|process| process.published().applied).max();
     let caught_up = cluster.run_until(TIMEOUT, |it| it.processes().all(|it| Some(it.published().applied) >= last))?;
-    require!(caught_up, "member {follower} does not catch up");
+    suspect_unless!(caught_up, "member {follower} does not catch up");
     cluster.check_data()
 }
 
@@ -61,7 +61,7 @@ fn read_without_leader(cluster: &mut TrialCluster, follower: usize) -> Outcome {
         cluster.run_for(SECOND / 2)?;
     }
     let is_idle = |cluster: &TrialCluster| cluster.processes().all(|process| process.requests_waiting() == 0);
-    require!(cluster.run_until(TIMEOUT, is_idle)?, "the reads do not time out");
+    suspect_unless!(cluster.run_until(TIMEOUT, is_idle)?, "the reads do not time out");
     cluster.nodes[follower].held = None;
     Ok(memory::check_reads(follower, cluster.process(follower))
         .map_err(|violation| violation.description().to_owned())?)
@@ -85,7 +85,10 @@ fn expire_during_delay(cluster: &mut TrialCluster, follower: usize, rng: &mut Rn
     (cluster.nodes[follower].held, cluster.nodes[leader].stall) = (None, Stall::Never);
     let has_ended =
         |process: &Process| process.requests_waiting() == 0 && process.published().view.lease_ids().is_empty();
-    require!(cluster.run_until(TIMEOUT, |it| it.processes().all(has_ended))?, "the lease or the call does not end");
+    suspect_unless!(
+        cluster.run_until(TIMEOUT, |it| it.processes().all(has_ended))?,
+        "the lease or the call does not end"
+    );
     Ok(())
 }
 
@@ -95,7 +98,7 @@ fn restart_during_removal(cluster: &mut TrialCluster, member: usize) -> Outcome 
     let id = cluster.nodes[member].id;
     let lacks_member = |process: &Process| process.status().config.members().all(|(other, _)| other != id);
     cluster.begin_call(cluster.leader()?, Rpc::MemberRemove, &pb::MemberRemoveRequest { id: id.0 });
-    require!(cluster.run_until(TIMEOUT, |it| it.processes().any(lacks_member))?, "the member is not removed");
+    suspect_unless!(cluster.run_until(TIMEOUT, |it| it.processes().any(lacks_member))?, "the member is not removed");
     let has_committed = |process: &Process| {
         let raft = process.replica().raft();
         lacks_member(process) && raft.status().commit >= raft.config_index()
@@ -105,6 +108,6 @@ fn restart_during_removal(cluster: &mut TrialCluster, member: usize) -> Outcome 
     let started = cluster.start(member, None);
     require!(started.is_ok() || may_refuse, "the member does not start: {started:?}");
     let is_complete = |cluster: &TrialCluster| cluster.processes().filter(|it| has_committed(it)).count() >= 2;
-    require!(cluster.run_until(TIMEOUT, is_complete)?, "the removal is not committed");
+    suspect_unless!(cluster.run_until(TIMEOUT, is_complete)?, "the removal is not committed");
     Ok(())
 }

@@ -36,7 +36,7 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     if rng.chance(1, 2) {
         cluster.process(leader).stop();
         cluster.process(leader).turn(now, &mut actions);
-        require!(!actions.frames.is_empty(), "a stopping leader does not contact a successor");
+        suspect_unless!(!actions.frames.is_empty(), "a stopping leader does not contact a successor");
         return Ok(());
     }
     let follower = (leader + 1) % 3;

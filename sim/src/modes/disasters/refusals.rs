@@ -61,22 +61,25 @@ fn check_rot_during_removal(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcom
     let names_rotten = |process: &Process| process.status().config.members().any(|it| it == rotten);
     let has_removed = |process: &Process| process.refuses(leaving) && process.requests_waiting() == 0;
     let is_removed = |cluster: &TrialCluster| cluster.processes().take(2).all(has_removed);
-    require!(supervise(cluster, member, rng, is_removed)?, "the removal does not finish");
+    suspect_unless!(supervise(cluster, member, rng, is_removed)?, "the removal does not finish");
     cluster.nodes.pop();
     cluster.initial_members = 2;
-    require!(supervise(cluster, member, rng, |it| it.leader().is_ok())?, "the remaining members elect no leader");
+    suspect_unless!(
+        supervise(cluster, member, rng, |it| it.leader().is_ok())?,
+        "the remaining members elect no leader"
+    );
     if names_rotten(cluster.process(1 - member)) {
         check_corrupt_alarm(cluster, id, &format!("memberID:{} alarm:CORRUPT", id.0))?;
         let added = cluster.add_member(false)?;
         cluster.add_node(added);
         restart(cluster, 2, rng)?;
         let is_replaced = |cluster: &TrialCluster| !cluster.processes().any(names_rotten);
-        require!(supervise(cluster, member, rng, is_replaced)?, "three voters do not rebuild the member");
+        suspect_unless!(supervise(cluster, member, rng, is_replaced)?, "three voters do not rebuild the member");
         let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), pb::AlarmType::Corrupt.into());
         cluster.call(1 - member, Rpc::Alarm, &pb::AlarmRequest { action, member_id: id.0, alarm })??;
     }
     let is_well = |it: &Process| it.gate().is_healthy() && it.published().view.alarms().next().is_none();
-    require!(cluster.run_until(TIMEOUT, |it| it.processes().all(is_well))?, "an alarm stays after the rebuild");
+    suspect_unless!(cluster.run_until(TIMEOUT, |it| it.processes().all(is_well))?, "an alarm stays after the rebuild");
     cluster.write(1)?;
     cluster.run_for(cluster.knobs.heartbeat)?;
     cluster.check_data()
@@ -94,7 +97,7 @@ fn supervise(
         cluster.steps.push(format!("member {member} is excluded"));
         cluster.stop(member)?;
         restart(cluster, member, rng)?;
-        require!(cluster.nodes[member].process.is_some(), "member {member} does not start over");
+        suspect_unless!(cluster.nodes[member].process.is_some(), "member {member} does not start over");
     }
     cluster.run_until(TIMEOUT, is_done)
 }

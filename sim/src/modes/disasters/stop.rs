@@ -18,12 +18,12 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     if !leads {
         time(cluster, member, |gate| gate.admit(true) == gate.admit(false))?;
         let span = time(cluster, member, |gate| gate.interruption(StreamKind::Endless, true).is_none())?;
-        require!(span == 3 * SECOND, "streams end after {span} ns without a leader");
+        suspect_unless!(span == 3 * SECOND, "streams end after {span} ns without a leader");
     }
     let process = cluster.process(member);
     let config = process.replica().config();
     let (timeout, admission) = (config.request_timeout, admission_timeout(config.raft.election_timeout));
-    require!(admission.as_millis() == 7_000, "calls wait {admission:?} for admission");
+    suspect_unless!(admission.as_millis() == 7_000, "calls wait {admission:?} for admission");
     process.stop();
     if are_clients_gone {
         process.clients_gone();
@@ -40,9 +40,9 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
         let found = (gate.holds_connections(), gate.turns_clients_away(), endings);
         let expected =
             (false, phase != Phase::HandingOver, [(phase == Phase::Closing).then_some(Error::Stopped), None]);
-        require!(!is_needed || found == expected, "{gate:?} decides {found:?}, not {expected:?}");
+        suspect_unless!(!is_needed || found == expected, "{gate:?} decides {found:?}, not {expected:?}");
         let span = time(cluster, member, |gate| gate.phase() == phase)?;
-        require!(span == if is_needed { limit } else { 0 }, "the phase {phase:?} takes {span} ns");
+        suspect_unless!(span == if is_needed { limit } else { 0 }, "the phase {phase:?} takes {span} ns");
     }
     Ok(())
 }
@@ -51,6 +51,6 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
 fn time(cluster: &mut TrialCluster, member: usize, holds: impl Fn(Gate) -> bool) -> Outcome<Nanos> {
     let began = cluster.now;
     let has_changed = cluster.run_until(TIMEOUT, |it| it.nodes[member].process.iter().all(|it| !holds(it.gate())))?;
-    require!(has_changed, "member {member} stays at {:?}", cluster.process(member).gate());
+    suspect_unless!(has_changed, "member {member} stays at {:?}", cluster.process(member).gate());
     Ok(cluster.now - began)
 }

@@ -16,7 +16,6 @@ use super::{Checked, list};
 use crate::devices::backend::{SimBackend, SimBackends};
 use crate::devices::bucket::Objects;
 use crate::env::situations::{Situation, Situations};
-use crate::oracles::class::Contradiction;
 use crate::oracles::reference::Reference;
 use crate::plan::draw::one_of;
 
@@ -113,19 +112,19 @@ impl Audit<'_> {
             }
             result => result?,
         };
-        require!(backends.inventory().generations.len() == 1, "a restore keeps its failed attempts on the disk");
+        suspect_unless!(backends.inventory().generations.len() == 1, "a restore keeps its failed attempts on the disk");
         let (view, point) = (restored.store.view(), restored.point);
         let is_target = match target {
             Target::Revision(revision) => view.revision() == revision,
             Target::Time(time) => point.time <= time,
             _ => timeline.ranges().iter().all(|range| range.last.index <= point.index),
         };
-        guarantee!(is_target && point.revision == view.revision(), "{target} is restored as {point:?}");
+        require!(is_target && point.revision == view.revision(), "{target} is restored as {point:?}");
         let all = view.range(&restored.backend.snapshot(), &RangeRequest::new(KeyRange::From(Blob::copy(&[0]))));
-        let keys = all.map_err(|error| Contradiction(format!("the keys of {target} cannot be read: {error}")))?.kvs;
+        let keys = all.map_err(|error| format!("the keys of {target} cannot be read: {error}"))?.kvs;
         let has_keys =
             |it: &History| point.revision <= it.revision() && it.keys_at(point.revision).into_iter().eq(&keys);
-        guarantee!(self.writers_of(timeline.id()).any(has_keys), "{target} is restored with the keys {keys:?}");
+        require!(self.writers_of(timeline.id()).any(has_keys), "{target} is restored with the keys {keys:?}");
         if self.histories[1..].iter().all(|history| !history.timelines.contains(&timeline.id())) {
             self.check_other_data(point.index, &view)?;
         }
@@ -141,11 +140,9 @@ impl Audit<'_> {
             return Ok(());
         }
         let leases = BTreeSet::from_iter(view.lease_ids());
-        guarantee!(leases == *self.reference.leases(index), "entry {index} is restored with the leases {leases:?}");
+        require!(leases == *self.reference.leases(index), "entry {index} is restored with the leases {leases:?}");
         let compared = self.reference.check_published(0, index, view);
-        compared.map_err(|it| {
-            Contradiction(format!("a member that is restored would be wrong: {}", it.description())).into()
-        })
+        compared.map_err(|it| format!("a member that is restored would be wrong: {}", it.description()).into())
     }
 
     /// Restores one advertised revision, if there is any.
@@ -156,7 +153,7 @@ impl Audit<'_> {
         if !ranges.is_empty() {
             let (timeline, range) = one_of(self.rng, &ranges);
             let target = Target::Revision(revision_in(&range, self.rng));
-            guarantee!(self.restore(timeline, target)?.is_ok(), "{target} is refused, although it is in {range}");
+            require!(self.restore(timeline, target)?.is_ok(), "{target} is refused, although it is in {range}");
         }
         Ok(())
     }
@@ -221,10 +218,7 @@ impl Audit<'_> {
                     result => result?.revision,
                 };
                 let restored = self.restore(timeline, Target::Time(time))?.map(|it| it.point.revision);
-                guarantee!(
-                    restored == Ok(named),
-                    "{time} in {ranges:?} names revision {named}, but gives {restored:?}"
-                );
+                require!(restored == Ok(named), "{time} in {ranges:?} names revision {named}, but gives {restored:?}");
             }
         }
         Ok(())
@@ -247,7 +241,7 @@ impl Audit<'_> {
             result => result?,
         };
         let expected = history.changes.range(since.next()..range.last.revision.next());
-        guarantee!(expected.eq(&seen), "a replay of {range} reports other events than the reference model");
+        require!(expected.eq(&seen), "a replay of {range} reports other events than the reference model");
         Ok(())
     }
 

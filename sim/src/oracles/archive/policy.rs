@@ -76,7 +76,7 @@ impl Owed {
     pub(crate) fn check_puts(&self, member: usize, policy: &Policy, sent: &[Request]) -> Checked {
         if sent.iter().any(|request| matches!(&request.action, Action::Put(name, _) if holds_data(name))) {
             let keys = &policy.recipients;
-            guarantee!(!self.is_encrypted || !keys.is_empty(), "member {member} uploads plaintext");
+            require!(!self.is_encrypted || !keys.is_empty(), "member {member} uploads plaintext");
             require!(self.recipients.as_ref().is_none_or(|it| it == keys), "member {member} encrypts for {keys:?}");
         }
         Ok(())

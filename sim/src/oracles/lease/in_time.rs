@@ -42,7 +42,7 @@ impl Leases {
     /// The keep-alive was in time, and no client has tried to revoke the lease.
     pub(crate) fn check_renewal_refused(&self, machine: usize, requester: Requester, term: Term) -> Verdict {
         match self.in_time.taken.get(&(machine, requester)) {
-            Some((id, led, at)) if *led == term && !self.may_end_early.contains(id) => Err(Oracle::Lease.suspicion(
+            Some((id, led, at)) if *led == term && !self.may_end_early.contains(id) => Err(Oracle::Lease.violation(
                 format!("lease {id} has expired, although leader {machine} got a keep-alive in time at {at}"),
             )),
             _ => Ok(()),

@@ -45,7 +45,7 @@ impl Reference {
         if logical_bytes != expected {
             let text =
                 format!("member {member} counts {logical_bytes} logical bytes after {at}, the state has {expected}");
-            return Err(Oracle::Rows.suspicion(text));
+            return Err(Oracle::Rows.violation(text));
         }
         let (found, expected) = (count(rows), self.expected_rows());
         let kinds = found.keys().chain(expected.keys());
@@ -58,7 +58,7 @@ impl Reference {
             self.model.compacted(),
             number(&expected)
         );
-        Err(Oracle::Rows.suspicion(text))
+        Err(Oracle::Rows.violation(text))
     }
 
     /// What the quota counts: all leases, the v2 nodes, all keys and values that can still be read, and the deletes after

@@ -7,7 +7,7 @@ use quorate_core::raft::Role;
 use quorate_core::{Instant, Term};
 use quorate_member::lifecycle::{Admission, Phase, StreamKind, handover_timeout};
 
-use super::{Check, require};
+use super::{Check, Policies, require};
 use crate::env::member::Process;
 
 /// The time between GOAWAY and the end of the streams.
@@ -32,17 +32,17 @@ pub(super) struct Lifecycle {
 
 impl Lifecycle {
     /// Checks a process after a turn of its driver.
-    pub(super) fn check(&mut self, now: Instant, process: &Process) -> Check {
+    pub(super) fn check(&mut self, now: Instant, process: &Process, policies: &Policies) -> Check {
         let (replica, phase) = (process.replica(), process.gate().phase());
-        self.check_gate(now, process)?;
+        self.check_gate(now, process, policies)?;
         self.check_absence(process)?;
-        self.check_ports(now, process)?;
+        self.check_ports(now, process, policies);
         let ended = self.phase.take_if(|(earlier, _)| *earlier != phase);
         let (_, since) = *self.phase.get_or_insert((phase, now));
         let has_successor = replica.status().role != Role::Leader && replica.status().leader.is_some();
         let handover = handover_timeout(replica.config().raft.election_timeout);
         if let Some((Phase::HandingOver | Phase::Leaving, began)) = ended {
-            require(has_successor || now >= began + handover, "a stopping leader waits for its successor")?;
+            policies.expect(has_successor || now >= began + handover, "a stopping leader waits for its successor");
         }
         let limit = match phase {
             Phase::HandingOver | Phase::Leaving if has_successor => Duration::ZERO,
@@ -51,7 +51,9 @@ impl Lifecycle {
             Phase::Closing => replica.config().request_timeout,
             _ => return Ok(()),
         };
-        require(now < since + limit && process.deadline() <= since + limit, "each phase of a stop ends in time")
+        policies
+            .expect(now < since + limit && process.deadline() <= since + limit, "each phase of a stop ends in time");
+        Ok(())
     }
 
     /// Checks that a member that steps aside leaves and returns as in a restart.
@@ -73,19 +75,19 @@ impl Lifecycle {
         }
     }
 
-    fn check_ports(&mut self, now: Instant, process: &Process) -> Check {
+    fn check_ports(&mut self, now: Instant, process: &Process, policies: &Policies) {
         if !process.gate().pauses_ports() {
             self.ports_paused_since = None;
-            return Ok(());
+            return;
         }
         let due = *self.ports_paused_since.get_or_insert(now) + PORT_PAUSE_MAX;
-        require(
+        policies.expect(
             process.replica().is_aside() && now < due && process.deadline() <= due,
             "only a member that has stepped aside pauses its ports, and it reopens them in time",
-        )
+        );
     }
 
-    fn check_gate(&mut self, now: Instant, process: &Process) -> Check {
+    fn check_gate(&mut self, now: Instant, process: &Process, policies: &Policies) -> Check {
         let (replica, gate) = (process.replica(), process.gate());
         let (has_leader, timeout) = (replica.status().leader.is_some(), replica.config().raft.election_timeout);
         if std::mem::replace(&mut self.had_leader, has_leader) != has_leader {
@@ -118,15 +120,16 @@ impl Lifecycle {
             Some(lost) if now < lost + timeout => Admission::Wait,
             _ => Admission::Refuse(Error::NoLeader),
         };
-        require(
+        policies.expect(
             (gate.admit(true) == expected || (may_wait && gate.admit(true) == Admission::Wait))
                 && gate.admit(false) == Admission::Serve,
             "a call that requires a leader waits for one election timeout",
-        )?;
+        );
         let may_end = !has_leader && self.leader_lost.is_none_or(|lost| now >= lost + 3 * timeout);
-        require(
+        policies.expect(
             may_end || ending != Some(Error::NoLeader),
             "a stream that requires a leader survives three election timeouts without one",
-        )
+        );
+        Ok(())
     }
 }

@@ -5,7 +5,7 @@ use quorate_core::raft::offer::Offer;
 use quorate_core::raft::{Config, Input, Output, Raft, Role};
 use quorate_core::{Instant, LogIndex, NodeId};
 
-use super::{Check, abridged, require};
+use super::{Breach, Check, Policies, abridged, require};
 
 mod durability;
 mod election;
@@ -98,22 +98,23 @@ impl RaftRules {
         raft: &Raft,
         outputs: &[Output],
         also: impl FnOnce(&Step<'_>) -> Check,
-    ) -> Result<(), String> {
+    ) -> Result<(), Breach> {
         let (now, input, before) = self.current.take().expect("a step has begun");
         let (settings, config, after) = (self.settings.clone(), std::mem::take(&mut self.config), raft.status());
-        let (input, context) = (&input, self.context);
-        let step = Step { now, settings: &settings, context, input, before, config: &config, raft, after, outputs };
-        self.check(&step).and_then(|()| also(&step)).map_err(|rule| {
+        let (input, context, policies) = (&input, self.context, &Policies::default());
+        let step =
+            Step { now, policies, settings: &settings, context, input, before, config: &config, raft, after, outputs };
+        let verdict = policies.judge(self.check(&step).and_then(|()| also(&step)), |rule| {
             let (input, outputs) = (abridged(input), abridged(&outputs));
             format!("{rule}: at {now:?}, {input} leads from {before:?} to {after:?} with {outputs}")
-        })?;
+        });
         self.sampler.observe(&step);
         if step.reports_change() {
             self.reported_config.clone_from(&after.config);
         }
         let may_differ = step.reports_change() || step.before.config_index != raft.config_index();
         self.config = if may_differ { after.config.clone() } else { config };
-        Ok(())
+        verdict
     }
 
     fn check(&mut self, step: &Step<'_>) -> Check {

@@ -13,7 +13,7 @@ use quorate_core::store::LeaseRecord;
 use quorate_core::{Blob, Instant, LogIndex, NodeId, Term};
 
 use super::raft::{Context, Step as RaftStep};
-use super::{Check, abridged, require};
+use super::{Breach, Check, Policies, abridged};
 
 pub(super) mod etcd;
 mod health;
@@ -32,6 +32,7 @@ const LAG_MIN: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy)]
 struct Step<'a> {
     now: Instant,
+    policies: &'a Policies,
     replica: &'a Replica,
     outputs: &'a [Output],
     /// The time at which the replica asks to be woken.
@@ -48,8 +49,8 @@ impl Step<'_> {
     }
 
     /// Checks that work that is due `at` that time is not overdue, and that the replica will wake for it.
-    fn require_by(&self, at: Instant, rule: &'static str) -> Check {
-        require(self.now < at && self.deadline <= at, rule)
+    fn expect_by(&self, at: Instant, rule: &'static str) {
+        self.policies.expect(self.now < at && self.deadline <= at, rule);
     }
 }
 
@@ -147,7 +148,7 @@ impl ReplicaRules {
         self.leases.observe_raft(step);
         self.health.check_raft(step)?;
         etcd::check_raft(replica, step)?;
-        self.results.check_raft(replica, step)?;
+        self.results.check_raft(replica, step);
         if let raft::Input::Propose { commands } = step.input {
             for command in commands.iter().filter_map(command) {
                 self.leases.check_proposal(step, &command, replica.applied_index())?;
@@ -157,7 +158,7 @@ impl ReplicaRules {
         Ok(())
     }
 
-    pub(super) fn finish(&mut self, now: Instant, replica: &Replica, outputs: &[Output]) -> Result<(), String> {
+    pub(super) fn finish(&mut self, now: Instant, replica: &Replica, outputs: &[Output]) -> Result<(), Breach> {
         (self.is_stepping, self.was_diverged) = (false, replica.is_diverged());
         let mut with_refusals = std::mem::take(&mut self.refusals);
         let outputs = if with_refusals.is_empty() {
@@ -167,8 +168,9 @@ impl ReplicaRules {
             &with_refusals
         };
         let is_leader_new = std::mem::take(&mut self.is_leader_new);
-        let step = Step { now, replica, outputs, deadline: replica.deadline(), is_leader_new };
-        self.check(&step).map_err(|rule| {
+        let policies = &Policies::default();
+        let step = Step { now, policies, replica, outputs, deadline: replica.deadline(), is_leader_new };
+        policies.judge(self.check(&step), |rule| {
             format!("{rule}: at {now:?}, in {:?}, with {}", replica.raft().status(), abridged(&outputs))
         })
     }
@@ -179,11 +181,11 @@ impl ReplicaRules {
         if step.outputs.iter().any(|output| matches!(output, Output::Excluded | Output::OtherCluster { .. })) {
             return Ok(());
         }
-        require(step.deadline <= replica.raft().deadline(), "a member wakes for Raft's timers")?;
-        self.requests.check_forwarding(step)?;
+        step.policies.expect(step.deadline <= replica.raft().deadline(), "a member wakes for Raft's timers");
+        self.requests.check_forwarding(step);
         // At the switch, a member submits its unanswered proposals as it does to a new leader.
         let has_switched = std::mem::replace(&mut self.follows_etcd, replica.follows_etcd()) != replica.follows_etcd();
-        self.proposals.check(&Step { is_leader_new: step.is_leader_new || has_switched, ..*step })?;
+        self.proposals.check(&Step { is_leader_new: step.is_leader_new || has_switched, ..*step });
         self.reads.check(step)?;
         self.leases.check(step)?;
         self.snapshots.check(step)?;

@@ -145,16 +145,17 @@ impl Durability {
         let (limit, last_bytes) = (raft.log_memory_bytes(), self.backlog.back().map_or(0, |(_, bytes)| *bytes));
         // A lower limit applies to the entries that follow it.
         let has_emitted = step.outputs.iter().any(|output| matches!(output, Output::Commit { .. }));
-        require(
+        step.policies.expect(
             !has_emitted || self.backlog_bytes - last_bytes < limit,
             "the applier's entries stay within the memory limit",
-        )?;
-        require(
+        );
+        step.policies.expect(
             self.emitted >= after.commit.min(raft.durable())
                 || self.backlog_bytes >= limit
                 || step.reads_after(Reader::Applier) == Some(self.emitted),
             "committed, durable entries are applied or read at once, while the applier has room",
-        )
+        );
+        Ok(())
     }
 
     fn check_record(&mut self, step: &Step<'_>, record: &Record) -> Check {
@@ -192,10 +193,11 @@ impl Durability {
         // `rules/replica/results.rs` checks that entries are kept for results only while a client can be waiting.
         let limit = step.raft.kept_for_results().map_or(durable, |needed| needed.min(durable));
         let surplus = applied.0.saturating_sub(kept).min(limit.0).saturating_sub(start.0);
-        require(
+        step.policies.expect(
             step.after.role == Role::Leader || surplus <= kept / 10,
             "a follower compacts a log that exceeds its limit",
-        )
+        );
+        Ok(())
     }
 
     pub(super) fn check_messages(&mut self, step: &Step<'_>) -> Check {
@@ -239,6 +241,16 @@ impl Durability {
             self.owed.clear();
             self.is_overflowing = self.persisted < self.issued;
         }
-        self.owed.iter().try_for_each(|owed| require(owed.write > self.persisted, owed.rule))
+        for owed in &self.owed {
+            let may_wait = owed.write > self.persisted;
+            match owed.body {
+                // These messages promise nothing, or are only late if they are missing.
+                Body::PreVote { .. } | Body::PreVoteReply { .. } | Body::Stale | Body::Accepted { .. } => {
+                    step.policies.expect(may_wait, owed.rule)
+                }
+                _ => require(may_wait, owed.rule)?,
+            }
+        }
+        Ok(())
     }
 }

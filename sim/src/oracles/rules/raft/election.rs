@@ -52,10 +52,10 @@ impl Election {
             before.role == Role::Leader || (self.succession.has_leader(step) && !self.succession.is_resignation(step));
         let expects_vote = self.succession.expects_vote(step);
         let moved = self.succession.observe(step);
-        require(
+        step.policies.expect(
             step.raft.leader_timeout() == self.succession.timeout(step),
             "a member knows when it heard its leader",
-        )?;
+        );
         if let Some((_, &Message { term, is_normal: true, body: Body::PreVote { last_index, last_term }, .. })) =
             step.received()
             && step.is_normal()
@@ -80,14 +80,14 @@ impl Election {
                 (after.role != Role::Follower) == self.may_lead(step),
                 "a member campaigns at the adapter's request if, and only if, it is a voter with an intact log",
             )?;
-            check_pre_vote(step, self.succession.can_hear_quorum(step), owed)?;
+            check_pre_vote(step, self.succession.can_hear_quorum(step), owed);
         }
         // If a timer and a message share a step, the state in which the message was handled is unknown.
         if !step.is_timer_due() {
             let grant = step.received().map_or(Ok(Grant::None), |(from, message)| {
                 self.check_message(step, from, message, (has_leader, expects_vote), owed)
             })?;
-            self.check_timer(step, campaigns, grant, moved)?;
+            self.check_timer(step, campaigns, grant, moved);
         } else if is_started
             && (before.role != Role::Leader || after.role != Role::Leader)
             && matches!(step.input, Input::Wake)
@@ -96,7 +96,7 @@ impl Election {
             if moved.is_none() {
                 self.check_timeout(step, owed)?;
             }
-            self.check_timer(step, campaigns, Grant::None, moved)?;
+            self.check_timer(step, campaigns, Grant::None, moved);
         }
         if let Some((_, &Body::Heartbeat { commit, .. })) = step.leaders_message()
             && commit > after.last
@@ -147,19 +147,20 @@ impl Election {
     }
 
     fn check_timeout(&mut self, step: &Step<'_>, owed: &mut Durability) -> Check {
-        require(step.after.leader.is_none(), "a member forgets a silent leader")?;
+        step.policies.expect(step.after.leader.is_none(), "a member forgets a silent leader");
         if step.before.has_etcds_config {
             require(step.after.role == Role::Follower, "with etcd's configuration, a timeout starts no campaign")?;
         } else if step.after.role != Role::Follower {
             require(self.may_lead(step), "only a voter with an intact log campaigns")?;
         } else if self.may_lead(step) {
             self.skipped += 1;
-            require(
+            step.policies.expect(
                 step.context.may_be_slow && self.skipped <= 3,
                 "a voter campaigns after its timeout or the loss of its quorum, or after four timeouts if it is slow",
-            )?;
+            );
         }
-        check_pre_vote(step, self.succession.could_hear_quorum, owed)
+        check_pre_vote(step, self.succession.could_hear_quorum, owed);
+        Ok(())
     }
 
     fn check_tally(&mut self, step: &Step<'_>, campaigns: bool, owed: &mut Durability) -> Check {
@@ -226,10 +227,11 @@ impl Election {
         } else {
             // If a late member's grant overtakes its bootstrap reply, the grant counts from the next answer on.
             let must_advance = if is_answered { has_won } else { is_quorum(step.config, has_granted) };
-            require(
+            step.policies.expect(
                 !must_advance && after.role == role,
                 "a campaign advances when a quorum agrees, and otherwise waits for its timeout",
-            )
+            );
+            Ok(())
         }
     }
 
@@ -315,75 +317,80 @@ impl Election {
     }
 
     /// `moved` has the allowed deadlines if the step changes the time at which the leader is lost.
-    fn check_timer(&mut self, step: &Step<'_>, campaigns: bool, grant: Grant, moved: Option<Range<Instant>>) -> Check {
+    fn check_timer(&mut self, step: &Step<'_>, campaigns: bool, grant: Grant, moved: Option<Range<Instant>>) {
         let Step { before, after, settings, .. } = step;
         if after.role == Role::Leader || after.recovery_state != before.recovery_state {
-            return Ok(());
+            return;
         }
         let (timeout, left) = (settings.election_timeout, step.raft.deadline().since(step.now));
         if campaigns {
             let timeout = timeout * (1 << self.campaigns.saturating_sub(2).min(2));
             // A sole voter can begin and end an election within one step, which is not counted.
             let is_in_time = left < 2 * timeout || after.config.voters.len() == 1;
-            require(left >= timeout && is_in_time, "a candidate's timeout doubles in its third and fourth elections")
+            step.policies.expect(
+                left >= timeout && is_in_time,
+                "a candidate's timeout doubles in its third and fourth elections",
+            );
         } else if grant == Grant::Withdrawn {
             let pause = settings.heartbeat + self.succession.deference(step);
-            require(
+            step.policies.expect(
                 (pause..pause + settings.heartbeat / 4).contains(&left),
                 "a member soon replaces a candidate whose log has become outdated since its pre-vote",
-            )
+            );
         } else if let Some(allowed) = moved.filter(|_| grant != Grant::PreVote) {
             // A pre-vote that has begun early continues when the leader resigns.
             let is_pre_vote = step.received().is_some_and(|(_, it)| matches!(it.body, Body::PreVote { .. }));
             let has_role = after.role == Role::Follower || (is_pre_vote && after.role == before.role);
-            require(
+            step.policies.expect(
                 allowed.contains(&step.raft.deadline()) && has_role,
                 "a member campaigns soon after its leader is lost, and not before",
-            )
+            );
         } else if grant == Grant::PreVote {
             let (role, deadline) = (after.role, step.raft.deadline());
             let is_right = match self.succession.after_grant(step) {
                 Some(allowed) => role == Role::Follower && allowed.contains(&deadline),
                 None => (role, deadline) == (before.role, before.deadline),
             };
-            require(
+            step.policies.expect(
                 is_right,
                 "a member yields unless it is the preferred pre-candidate, and waits only in a succession",
-            )
+            );
         } else if step.restarts_campaign() && after.role == Role::PreCandidate {
             if self.succession.end(step).is_some() {
-                return require(left == settings.heartbeat / 4, "a pre-vote is repeated quickly during a succession");
+                step.policies
+                    .expect(left == settings.heartbeat / 4, "a pre-vote is repeated quickly during a succession");
+                return;
             }
             let next =
                 self.succession.timeout(step).filter(|at| *at > step.now).unwrap_or(Instant::FAR).since(step.now);
-            require(
+            step.policies.expect(
                 (settings.heartbeat.min(next)..=(settings.heartbeat + timeout / 2).min(next)).contains(&left),
                 "a pre-vote is retried soon, but not at once",
-            )
+            );
         } else if grant == Grant::Vote || step.is_timer_due() || after.role != before.role {
-            require(self.timeouts != [left.as_nanos(); 2], "each election timeout is drawn at random")?;
+            step.policies.expect(self.timeouts != [left.as_nanos(); 2], "each election timeout is drawn at random");
             self.timeouts = [self.timeouts[1], left.as_nanos()];
-            require(
+            step.policies.expect(
                 (timeout..2 * timeout).contains(&left),
                 "the election timer restarts with one to two election timeouts",
-            )
+            );
         } else {
-            require(
+            step.policies.expect(
                 step.raft.deadline() == before.deadline,
                 "only news of the leader or a granted vote moves an election",
-            )
+            );
         }
     }
 }
 
 /// Checks the requests of a member that may have begun a pre-vote in this step.
-fn check_pre_vote(step: &Step<'_>, can_win: bool, owed: &mut Durability) -> Check {
+fn check_pre_vote(step: &Step<'_>, can_win: bool, owed: &mut Durability) {
     if step.after.role != Role::PreCandidate {
-        return Ok(());
+        return;
     }
     let (last_term, last_index) = if can_win { step.log_end() } else { (Term(0), LogIndex(0)) };
     ask_voters(step, &Body::PreVote { last_index, last_term }, owed);
-    restored::check_queries(step)
+    restored::check_queries(step);
 }
 
 fn ask_voters(step: &Step<'_>, request: &Body, owed: &mut Durability) {

@@ -60,13 +60,13 @@ impl Flow {
     ) -> Check {
         if step.raft.is_paused(to) {
             self.restart();
-            require(
+            step.policies.expect(
                 !step.sent_to(to).any(|body| matches!(body, Body::Append { .. })),
                 "a follower that has stepped aside gets no entries",
-            )?;
+            );
         }
         if let Some(Body::Refused { prev_index, hint_index, .. }) = reply {
-            self.check_refusal(step, to, (*prev_index, *hint_index), matched)?;
+            self.check_refusal(step, to, (*prev_index, *hint_index), matched);
         }
         if matched < step.raft.log_start() {
             self.pipeline = None;
@@ -80,7 +80,10 @@ impl Flow {
             self.pipeline_bytes -= pipeline.pop_front().map_or(0, |first| first.bytes);
         }
         if step.outputs.iter().any(|output| matches!(output, Output::NeedsSnapshot { to: needy } if *needy == to)) {
-            require(matched < step.raft.log_start(), "only a follower that needs compacted entries gets a snapshot")?;
+            step.policies.expect(
+                matched < step.raft.log_start(),
+                "only a follower that needs compacted entries gets a snapshot",
+            );
             self.probe = None;
         }
         self.probe.take_if(|_| matched > LogIndex(0));
@@ -97,11 +100,11 @@ impl Flow {
                     (self.round, self.announced) = (round, self.announced.max(commit));
                 }
                 Body::Commit { commit } => {
-                    require(
-                        commit == step.after.commit
-                            && (commit > self.announced || !self.is_pipelining() || reply.is_some()),
+                    require(commit == step.after.commit, "a leader announces its own commit index")?;
+                    step.policies.expect(
+                        commit > self.announced || !self.is_pipelining() || reply.is_some(),
                         "a commit index is announced once",
-                    )?;
+                    );
                     self.announced = commit;
                 }
                 Body::Append { prev_index, prev_term, ref entries, commit } => {
@@ -109,19 +112,19 @@ impl Flow {
                         (entries.last().map_or(prev_index, |it| it.index), entries.iter().map(size).sum());
                     let is_true = term_at(step.raft, prev_index) == Some(prev_term) && commit == step.after.commit;
                     require(is_true, "an append carries the leader's preceding entry and commit index")?;
-                    require(prev_index >= matched, "acknowledged entries are not sent again")?;
+                    step.policies.expect(prev_index >= matched, "acknowledged entries are not sent again");
                     let bytes_max = step.settings.append_bytes_max;
                     let is_filled =
                         step.raft.entry(last.next()).is_none_or(|next| bytes > 0 && bytes + size(next) > bytes_max);
-                    require(
+                    step.policies.expect(
                         is_filled && (entries.len() == 1 || bytes <= bytes_max),
                         "an append has as many entries as fit",
-                    )?;
+                    );
                     if matched == LogIndex(0) {
-                        require(std::mem::take(&mut may_probe), "a leader sends one probe at a time")?;
+                        step.policies.expect(std::mem::take(&mut may_probe), "a leader sends one probe at a time");
                         self.probe = Some(prev_index);
                     }
-                    self.check_pipelined(step, reply, (prev_index, matched))?;
+                    self.check_pipelined(step, reply, (prev_index, matched));
                     if let Some(pipeline) = &mut self.pipeline {
                         pipeline.push_back(InFlight { last, bytes, round: self.round });
                         self.pipeline_bytes += bytes;
@@ -134,58 +137,47 @@ impl Flow {
         // A read from the disk follows the rules of the append that it prepares.
         let reads_after = step.reads_after(Reader::Follower(to));
         if let Some(prev) = reads_after {
-            require(prev >= matched, "acknowledged entries are not read again")?;
-            require(matched > LogIndex(0) || may_probe, "a leader sends one probe at a time")?;
-            self.check_pipelined(step, reply, (prev, matched))?;
+            step.policies.expect(prev >= matched, "acknowledged entries are not read again");
+            step.policies.expect(matched > LogIndex(0) || may_probe, "a leader sends one probe at a time");
+            self.check_pipelined(step, reply, (prev, matched));
             (self.sent, self.probe) = (prev, None);
         }
         if self.is_pipelining() {
-            require(
+            step.policies.expect(
                 self.sent == step.after.last || self.is_full(step) || reads_after.is_some(),
                 "new entries are sent or read at once, while the window has room",
-            )?;
-            require(self.announced == step.after.commit, "a new commit index is announced at once")?;
+            );
+            step.policies.expect(self.announced == step.after.commit, "a new commit index is announced at once");
         }
         Ok(())
     }
 
-    fn check_refusal(
-        &mut self,
-        step: &Step<'_>,
-        to: NodeId,
-        (refused, hint): (LogIndex, LogIndex),
-        matched: LogIndex,
-    ) -> Check {
+    fn check_refusal(&mut self, step: &Step<'_>, to: NodeId, (refused, hint): (LogIndex, LogIndex), matched: LogIndex) {
         let next = step
             .sent_to(to)
             .find_map(|body| if let Body::Append { prev_index, .. } = body { Some(*prev_index) } else { None })
             .or(step.reads_after(Reader::Follower(to)));
         if refused > matched && self.pipeline.take().is_some() {
-            require(next == Some(matched), "a refusal restarts the pipeline at the match index")?;
+            step.policies.expect(next == Some(matched), "a refusal restarts the pipeline at the match index");
         }
         if self.probe.take_if(|probe| *probe == refused).is_some() && hint >= step.raft.log_start() {
-            require(
+            step.policies.expect(
                 next.is_some_and(|next| next <= hint),
                 "a refused probe is followed at once by one at or before the hint",
-            )?;
+            );
         }
-        Ok(())
     }
 
-    fn check_pipelined(
-        &mut self,
-        step: &Step<'_>,
-        reply: Option<&Body>,
-        (prev, matched): (LogIndex, LogIndex),
-    ) -> Check {
-        let Some(pipeline) = &mut self.pipeline else { return Ok(()) };
+    fn check_pipelined(&mut self, step: &Step<'_>, reply: Option<&Body>, (prev, matched): (LogIndex, LogIndex)) {
+        let Some(pipeline) = &mut self.pipeline else { return };
         if prev != self.sent {
             let kept = pipeline.partition_point(|it| it.last <= prev);
             let is_lost = matches!(reply, Some(&Body::HeartbeatReply { round, received, .. })
                 if prev == received.max(matched) && pipeline.get(kept).is_some_and(|it| it.round < round));
-            require(is_lost, "entries are sent in order, and again only if a later heartbeat finds them missing")?;
+            step.policies
+                .expect(is_lost, "entries are sent in order, and again only if a later heartbeat finds them missing");
             self.pipeline = None;
         }
-        require(!self.is_full(step), "appends stay within the in-flight limits")
+        step.policies.expect(!self.is_full(step), "appends stay within the in-flight limits");
     }
 }

@@ -48,10 +48,11 @@ impl Leader {
         let Step { before, after, .. } = step;
         require(after.leader == Some(step.own().0), "a leader reports itself as the leader")?;
         require(after.last >= self.first.max(before.last), "a leader begins its term with an entry, and only appends")?;
-        require(!self.has_lost_quorum(step), "a leader steps down after an election timeout without a quorum")?;
+        step.policies
+            .expect(!self.has_lost_quorum(step), "a leader steps down after an election timeout without a quorum");
         if step.now >= self.next_heartbeat {
             (self.next_heartbeat, self.round) = (step.now + step.settings.heartbeat, self.round + 1);
-            Peers::check_round(step, self.round)?;
+            Peers::check_round(step, self.round);
             self.reads.observe_round(self.round, before.commit >= self.first);
         }
         let replier = self.peers.check(step, self.round)?;
@@ -60,15 +61,18 @@ impl Leader {
         self.offers.observe(step);
         if self.reads.check(step, &self.peers, &self.offers, self.round, replier.is_some(), has_committed)? {
             self.round += 1;
-            Peers::check_round(step, self.round)?;
+            Peers::check_round(step, self.round);
         }
-        require(
+        step.policies.expect(
             step.raft.next_heartbeat_round() == self.round + 1,
             "a round starts at each heartbeat interval and for waiting reads, and only then",
-        )?;
+        );
+        // The rules for reads need the member's real round, even if it differs from the model's.
+        self.round = step.raft.next_heartbeat_round().saturating_sub(1);
         self.check_transfer(step)?;
         let deadline = self.transfer.map_or(Instant::FAR, |(_, until, _)| until).min(self.next_heartbeat);
-        require(step.raft.deadline() == deadline, "a leader wakes for its next heartbeat, and to abort a transfer")?;
+        step.policies
+            .expect(step.raft.deadline() == deadline, "a leader wakes for its next heartbeat, and to abort a transfer");
         if before.role == Role::Leader {
             self.changes.check(step, &self.peers, replier, has_committed && self.transfer.is_none())?;
         }
@@ -99,10 +103,11 @@ impl Leader {
             )?;
         }
         let has_news = commit < step.after.last && (is_reply || matches!(step.input, Input::Persisted { .. }));
-        require(
+        step.policies.expect(
             !has_news || !is_stored(commit.next().max(self.first)),
             "a leader commits as soon as a quorum has synced",
-        )
+        );
+        Ok(())
     }
 
     fn check_transfer(&mut self, step: &Step<'_>) -> Check {
@@ -132,10 +137,11 @@ impl Leader {
             let has_all = self.peers.get(*to)?.matched == step.after.last;
             (has_all && told.replace(self.round) != Some(self.round)).then_some(*to)
         });
-        require(
+        step.policies.expect(
             told_to_campaign(step) == due,
             "a transfer's target is told to campaign once per round, as soon as it has all entries",
-        )
+        );
+        Ok(())
     }
 
     /// Checks the step that ends the leadership.
@@ -143,14 +149,17 @@ impl Leader {
         if step.after.term == step.before.term {
             require(step.after.leader.is_none(), "a member that has stepped down reports no leader")?;
             if !self.has_lost_quorum(step) {
-                require(is_removed(step), "a leader steps down only for a later term, a lost quorum or its removal")?;
-                require(told_to_campaign(step).is_some(), "a removed leader tells a voter to campaign")?;
+                step.policies.expect(
+                    is_removed(step),
+                    "a leader steps down only for a later term, a lost quorum or its removal",
+                );
+                step.policies.expect(told_to_campaign(step).is_some(), "a removed leader tells a voter to campaign");
                 let announces =
                     |body: &Body| matches!(body, Body::Commit { commit } if *commit >= step.raft.config_index());
-                require(
+                step.policies.expect(
                     !step.sent().any(|(_, message)| announces(&message.body)),
                     "a removed leader leaves it to its successor to announce the removal",
-                )?;
+                );
             }
         }
         self.reads.check_step_down(step)

@@ -79,10 +79,10 @@ impl Changes {
             voters.retain(|id, _| stays(id));
             voters
                 .extend(old.learners.iter().filter(|(id, _)| ready(id).is_some_and(|peer| peer.flow.is_pipelining())));
-            require(
+            step.policies.expect(
                 voters == old.voters || !is_majority(&voters, is_available),
                 "voters change as soon as a majority of the new voters is available",
-            )?;
+            );
         } else {
             require(new.outgoing == old.voters, "voters change through a joint configuration")?;
             require(
@@ -126,10 +126,10 @@ pub(super) fn check_recovery(step: &Step<'_>, durability: &Durability) -> Check 
         _ => {}
     }
     if written == RecoveryState::Bootstrapping && step.config.voters.len() > 1 && step.after.last == LogIndex(0) {
-        require(
+        step.policies.expect(
             step.raft.deadline() <= step.now + step.settings.heartbeat,
             "bootstrap queries are repeated at each heartbeat interval",
-        )?;
+        );
     }
     let is_readmitted = || step.records().any(|record| matches!(record, Record::Identity(_)));
     if state == RecoveryState::Recovering && (written == state || is_readmitted()) {

@@ -119,12 +119,12 @@ impl Peers {
     }
 
     /// Checks that the step sends heartbeat `round` to every member.
-    pub(super) fn check_round(step: &Step<'_>, round: u64) -> Check {
+    pub(super) fn check_round(step: &Step<'_>, round: u64) {
         let is_sent =
             |id| step.sent_to(id).any(|body| matches!(body, Body::Heartbeat { round: sent, .. } if *sent == round));
-        require(
+        step.policies.expect(
             step.config.members().all(|(id, _)| id == step.own().0 || is_sent(id)),
             "a heartbeat round includes every voter and learner",
-        )
+        );
     }
 }

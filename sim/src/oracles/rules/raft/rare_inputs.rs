@@ -14,6 +14,7 @@ use quorate_core::{Generation, Incarnation, Instant, LogIndex, NodeId, Term};
 use super::RaftRules;
 use super::restored::NAME_SHIFT;
 use super::step::{Context, Step, term_at};
+use crate::oracles::rules::Breach;
 
 type Member = (NodeId, Incarnation);
 
@@ -46,7 +47,7 @@ struct Trial {
 
 impl RaftRules {
     /// Runs the trials, if the last step was chosen for them.
-    pub(crate) fn try_rare_inputs(&mut self, now: Instant, raft: &Raft) -> Result<(), String> {
+    pub(crate) fn try_rare_inputs(&mut self, now: Instant, raft: &Raft) -> Result<(), Breach> {
         if !self.sampler.is_due {
             return Ok(());
         }
@@ -80,7 +81,7 @@ impl RaftRules {
 
 impl Trial {
     /// Checks one step, and the sync of its writes.
-    fn step(&mut self, input: Input) -> Result<(), String> {
+    fn step(&mut self, input: Input) -> Result<(), Breach> {
         let (mut outputs, is_sync) = (Vec::new(), matches!(input, Input::Persisted { .. }));
         let earlier = self.rules.durability.last_write();
         let context = Context { is_campaign_requested: false, ..self.rules.context };
@@ -88,22 +89,22 @@ impl Trial {
         self.raft.step(self.now, input, &mut outputs);
         self.rules
             .finish(&self.raft, &outputs, |_| Ok(()))
-            .map_err(|text| format!("{text} (on a copy of the member)"))?;
+            .map_err(|breach| Breach { text: format!("{} (on a copy of the member)", breach.text), ..breach })?;
         let write = self.rules.durability.last_write();
         if is_sync || self.is_disk_stalled || write == earlier { Ok(()) } else { self.step(Input::Persisted { write }) }
     }
 
-    fn wait(&mut self) -> Result<(), String> {
+    fn wait(&mut self) -> Result<(), Breach> {
         self.now = self.now.max(self.raft.deadline());
         self.step(Input::Wake)
     }
 
-    fn receive(&mut self, (from, incarnation): Member, term: Term, is_normal: bool, body: Body) -> Result<(), String> {
+    fn receive(&mut self, (from, incarnation): Member, term: Term, is_normal: bool, body: Body) -> Result<(), Breach> {
         self.step(Input::Receive { from, message: Message { term, incarnation, is_normal, body } })
     }
 
     /// Asks for a pre-vote and a vote, with a term and a log that are close to the member's own.
-    fn request_vote(&mut self, candidate: Member, rng: &mut Rng) -> Result<(), String> {
+    fn request_vote(&mut self, candidate: Member, rng: &mut Rng) -> Result<(), Breach> {
         let (status, transfer) = (self.raft.status(), rng.chance(1, 2));
         let mut near = |number: u64| (number + rng.below(3)).saturating_sub(1);
         let last_term = Term(near(term_at(&self.raft, status.last).unwrap_or_default().0));
@@ -113,7 +114,7 @@ impl Trial {
     }
 
     /// Sometimes reports random changes of the streams with the leader and with `other`, which also asks for pre-votes.
-    fn change_streams(&mut self, other: Member, rng: &mut Rng) -> Result<(), String> {
+    fn change_streams(&mut self, other: Member, rng: &mut Rng) -> Result<(), Breach> {
         let status = self.raft.status();
         let Some(leader) = status.leader.filter(|_| status.role == Role::Follower && rng.chance(1, 2)) else {
             return Ok(());
@@ -146,13 +147,13 @@ impl Trial {
         Ok(())
     }
 
-    fn report(&mut self, peer: NodeId, streams: Streams) -> Result<(), String> {
+    fn report(&mut self, peer: NodeId, streams: Streams) -> Result<(), Breach> {
         self.raft.report_streams(peer, streams);
         self.step(Input::Wake)
     }
 
     /// Sometimes installs a snapshot that ends at an uncommitted entry, or that conflicts with one.
-    fn offer_snapshot(&mut self, rng: &mut Rng) -> Result<(), String> {
+    fn offer_snapshot(&mut self, rng: &mut Rng) -> Result<(), Breach> {
         let status = self.raft.status();
         let index = status.commit.next();
         let Some(own) = term_at(&self.raft, index).filter(|_| rng.chance(1, 3)) else { return Ok(()) };
@@ -161,7 +162,7 @@ impl Trial {
     }
 
     /// Appends a configuration from a new leader, which another leader may replace while it is being written.
-    fn change_leader(&mut self, leader: Member, rng: &mut Rng) -> Result<(), String> {
+    fn change_leader(&mut self, leader: Member, rng: &mut Rng) -> Result<(), Breach> {
         let (status, own) = (self.raft.status().clone(), self.raft.identity().member);
         let (prev_index, commit, mut config) = (status.commit, status.commit, status.config);
         let prev_term = term_at(&self.raft, prev_index).unwrap_or_default();
@@ -198,7 +199,7 @@ impl Trial {
     }
 
     /// Lets most members grant the current pre-vote, and then the vote.
-    fn elect(&mut self, others: &[Member], rng: &mut Rng) -> Result<(), String> {
+    fn elect(&mut self, others: &[Member], rng: &mut Rng) -> Result<(), Breach> {
         for voter in others.iter().chain(others) {
             self.answer_query(*voter, rng)?;
             let (status, granted) = (self.raft.status(), rng.chance(7, 8));
@@ -213,7 +214,7 @@ impl Trial {
     }
 
     /// Lets a member that has a placeholder answer: with no entries, as a follower, or from an earlier restore.
-    fn answer_query(&mut self, member: Member, rng: &mut Rng) -> Result<(), String> {
+    fn answer_query(&mut self, member: Member, rng: &mut Rng) -> Result<(), Breach> {
         if !self.raft.status().config.members().any(|(id, named)| id == member.0 && is_placeholder(named)) {
             return Ok(());
         }
@@ -224,7 +225,7 @@ impl Trial {
     }
 
     /// Lets `members` answer the latest heartbeat with all entries, while the member leads.
-    fn acknowledge(&mut self, members: &[Member], is_normal: bool) -> Result<(), String> {
+    fn acknowledge(&mut self, members: &[Member], is_normal: bool) -> Result<(), Breach> {
         let (last, level) = (self.raft.status().last, self.rules.settings.feature_level_max);
         for member in members {
             let Some(round) = self.raft.next_heartbeat_round().checked_sub(1) else { break };
@@ -239,7 +240,7 @@ impl Trial {
     }
 
     /// Starts a transfer that times out, removes a member while others are excluded, or adds a member or a new disk.
-    fn disturb_leader(&mut self, peer: Member, others: &[Member], rng: &mut Rng) -> Result<(), String> {
+    fn disturb_leader(&mut self, peer: Member, others: &[Member], rng: &mut Rng) -> Result<(), Breach> {
         match rng.below(3) {
             0 => {
                 self.step(Input::Transfer { to: Some(peer.0) })?;

@@ -50,10 +50,10 @@ impl Reads {
             let knows_all_commits = has_committed && offered(None) <= step.after.commit;
             if knows_all_commits && follower.term == step.after.term && is_quorum(step.config, agrees) {
                 let is_ready = step.outputs.contains(&Output::ReadReady { read, index: step.after.commit });
-                require(
+                step.policies.expect(
                     is_ready || offers.highest() > step.after.commit,
                     "a follower that forms a quorum with the leader gets its read index at once",
-                )?;
+                );
                 immediate = is_ready.then_some(read);
             }
         }
@@ -95,10 +95,10 @@ impl Reads {
                 // The step that commits an offer may append a configuration, whose quorum the read then needs.
                 let [by_old, by_new] = is_answered(oldest);
                 let has_quorum = by_old && (by_new || offers.highest() <= step.before.commit);
-                require(
+                step.policies.expect(
                     !has_quorum || offers.highest() > step.after.commit,
                     "a read is confirmed as soon as a quorum has answered, unless an offer is uncommitted",
-                )?;
+                );
             }
             Some(None) if has_committed => {
                 self.observe_round(round + 1, true);

@@ -30,9 +30,12 @@ pub(super) fn would_begin_second_history(step: &Step<'_>, last: LogIndex) -> boo
 }
 
 /// Checks a step that begins a pre-vote.
-pub(super) fn check_queries(step: &Step<'_>) -> Check {
+pub(super) fn check_queries(step: &Step<'_>) {
     let mut absent = step.config.members().filter(|(id, named)| *id != step.own().0 && is_placeholder(*named));
-    require(absent.all(|(id, _)| step.queries(id)), "a pre-vote asks each placeholder whether its member has started")
+    step.policies.expect(
+        absent.all(|(id, _)| step.queries(id)),
+        "a pre-vote asks each placeholder whether its member has started",
+    );
 }
 
 /// The restored members that have started late, and have shown that they belong to this member's cluster.

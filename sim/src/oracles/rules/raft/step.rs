@@ -8,6 +8,8 @@ use quorate_core::raft::succession::Streams;
 use quorate_core::raft::{Body, Config, Input, Message, Output, Raft, Role, Status};
 use quorate_core::{Incarnation, Instant, LogIndex, NodeId, Term};
 
+use crate::oracles::rules::Policies;
+
 /// The facts about a step that only the replica knows.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Context {
@@ -82,6 +84,7 @@ impl Before {
 /// A finished step. Raft first runs its expired timers, and then handles the input.
 pub(crate) struct Step<'a> {
     pub(crate) now: Instant,
+    pub(crate) policies: &'a Policies,
     pub(crate) settings: &'a Config,
     pub(crate) context: Context,
     pub(crate) input: &'a Input,

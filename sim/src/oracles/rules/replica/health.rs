@@ -139,7 +139,7 @@ impl Health {
             if let Some((index, _)) = hashes.last().filter(|_| *wants_reply) {
                 let earlier = std::mem::replace(&mut self.compared, (*index, now));
                 let is_paced = earlier.0 == LogIndex(0) || earlier.1 == now || now >= earlier.1 + COMPARE_INTERVAL;
-                require(is_paced, "a leader compares hashes at most twice per second")?;
+                step.policies.expect(is_paced, "a leader compares hashes at most twice per second");
                 (self.has_new_entries, self.uncompared_since) = (false, None);
             }
         }
@@ -149,18 +149,19 @@ impl Health {
         let config = &replica.status().config;
         let is_changed = step.outputs.iter().any(|output| matches!(output, Output::Changed(_)));
         let has_peers = config.voters.len() > 1 && !is_changed;
-        require(
+        step.policies.expect(
             std::mem::take(&mut self.to_send).is_empty() || !has_peers,
             "members exchange their hashes at every 128th entry",
-        )?;
+        );
         self.has_new_entries &= has_peers && leads(replica);
         if !self.has_new_entries {
             self.uncompared_since = None;
             return Ok(());
         }
-        step.require_by(
+        step.expect_by(
             *self.uncompared_since.get_or_insert(now) + COMPARE_INTERVAL,
             "a leader compares the hash of new entries within 500 ms",
-        )
+        );
+        Ok(())
     }
 }

@@ -170,7 +170,8 @@ impl Leases {
             self.next_check = self.next_check.min(timer);
         }
         // A leader may spread many expiries over steps that follow at once. The `livelock` oracle limits their number.
-        require(step.deadline <= self.next_check.max(now), "a leader wakes when a lease's timer ends")
+        step.policies.expect(step.deadline <= self.next_check.max(now), "a leader wakes when a lease's timer ends");
+        Ok(())
     }
 
     fn check_renewals(&mut self, step: &Step<'_>) -> Check {

@@ -85,7 +85,7 @@ impl Proposals {
         }
     }
 
-    pub(super) fn check(&mut self, step: &Step<'_>) -> Check {
+    pub(super) fn check(&mut self, step: &Step<'_>) {
         // A member may forward a write and then fail it in the same step, for example because it steps aside.
         let (mut has_forwarded, mut failed_later) = (false, 0);
         for output in step.outputs {
@@ -99,10 +99,10 @@ impl Proposals {
                 _ => {}
             }
         }
-        require(
+        step.policies.expect(
             self.excess.drain(..).all(|id| !self.waiting.contains(&id)),
             "writes are rejected while the applier is too far behind",
-        )?;
+        );
         let is_rejected = std::mem::take(&mut self.is_rejected);
         if step.is_leader_new {
             (self.unsent, self.collecting_since) = (self.waiting.clone(), None);
@@ -118,24 +118,26 @@ impl Proposals {
         let received = self.received.take();
         if step.replica.follows_etcd() {
             // The adapter takes the proposals between steps, and the oracles of the migration check its messages.
-            return Ok(());
+            return;
         }
         if let Some(leader) = remote_leader(step.replica) {
-            return self.check_forwarded(step, leader, received, failed_later);
+            self.check_forwarded(step, leader, received, failed_later);
+            return;
         }
         if !leads(step.replica) || self.unsent.is_empty() {
             self.collecting_since = None;
-            return Ok(());
+            return;
         }
         if step.now < self.blocked_until {
-            return step.require_by(self.blocked_until, "a rejected batch is retried");
+            step.expect_by(self.blocked_until, "a rejected batch is retried");
+            return;
         }
         let status = step.replica.raft().status();
-        require(status.commit < status.last, "an idle leader proposes at once")?;
-        step.require_by(
+        step.policies.expect(status.commit < status.last, "an idle leader proposes at once");
+        step.expect_by(
             *self.collecting_since.get_or_insert(step.now) + BATCH_TIME,
             "a leader delays a batch by at most 5 ms",
-        )
+        );
     }
 
     /// Checks the proposals that a follower has sent to its leader in this step.
@@ -146,7 +148,7 @@ impl Proposals {
         leader: NodeId,
         received: Option<(NodeId, u8)>,
         failed_later: usize,
-    ) -> Check {
+    ) {
         let (mut writes, mut relayed) = (0, None);
         self.published.take_if(|_| step.is_leader_new);
         for (_, message) in step.sent().filter(|(to, _)| *to == leader) {
@@ -155,10 +157,10 @@ impl Proposals {
                     for command in commands.iter().filter_map(command) {
                         writes += usize::from(is_write(&command));
                         if let Command::Publish(_) = command {
-                            require(
+                            step.policies.expect(
                                 !step.replica.is_published(),
                                 "a member publishes its name and URLs only if its record differs",
-                            )?;
+                            );
                             self.published = Some(step.now);
                         }
                     }
@@ -175,20 +177,21 @@ impl Proposals {
             failed_later
         };
         let unsent = std::mem::take(&mut self.unsent).len();
-        require(
+        step.policies.expect(
             (unsent..=unsent + uncertain).contains(&writes),
             "a follower sends each awaited write to each leader once, without delay, and no cancelled one",
-        )?;
+        );
         if let Some((from, hops)) = received.filter(|_| !step.is_leader_new) {
-            require(
+            step.policies.expect(
                 relayed == (from != leader && hops < 2).then_some(hops + 1),
                 "proposals are relayed to the leader, at most twice",
-            )?;
+            );
         }
         if step.replica.is_published() || !step.replica.has_record() {
-            return Ok(());
+            return;
         }
         let rule = "a member publishes its name and URLs until its record has them";
-        step.require_by(self.published.ok_or(rule)? + 16 * step.replica.config().read_retry, rule)
+        let due = self.published.map_or(step.now, |at| at + 16 * step.replica.config().read_retry);
+        step.expect_by(due, rule);
     }
 }

@@ -137,10 +137,10 @@ impl Reads {
                         earlier.is_none_or(|(earlier, _)| earlier < *id),
                         "a retried read index request has a new ID",
                     )?;
-                    require(
+                    step.policies.expect(
                         earlier.is_none_or(|(_, sent)| has_new_reads || step.now >= sent + retry),
                         "a follower sends another read index request only for new reads, or as a retry",
-                    )?;
+                    );
                     self.unanswered.insert(*id);
                     self.reads
                         .values_mut()
@@ -150,16 +150,18 @@ impl Reads {
                 _ => {}
             }
         }
-        require(!self.reads.values().any(is_ready), "a read is served as soon as its index is applied")?;
+        step.policies.expect(!self.reads.values().any(is_ready), "a read is served as soon as its index is applied");
         if remote_leader(step.replica).is_none() || self.reads.values().all(|read| matches!(read, Read::Confirmed(_))) {
             return Ok(());
         }
-        let (_, sent) = self.in_flight.ok_or("a follower requests a read index at once")?;
+        step.policies.expect(self.in_flight.is_some(), "a follower requests a read index at once");
+        let Some((_, sent)) = self.in_flight else { return Ok(()) };
         let may_wait = step.now < sent + BATCH_TIME || self.unanswered.len() >= Knob::ReadRequests.or(REQUESTS_MAX);
-        require(
+        step.policies.expect(
             may_wait || !self.reads.values().any(|read| matches!(read, Read::Queued)),
             "a read does not wait for a request that is older than 5 ms",
-        )?;
-        step.require_by(sent + retry, "an unanswered read index request is retried")
+        );
+        step.expect_by(sent + retry, "an unanswered read index request is retried");
+        Ok(())
     }
 }

@@ -45,15 +45,16 @@ impl Removals {
         }
         require(self.has_left == self.is_told, "a member exits when its log or a peer shows its removal")?;
         if let Some(sender) = self.sender.take() {
-            require(
+            step.policies.expect(
                 step.sent().any(|sent| sent == (sender, &PeerMessage::Removed)),
                 "a removed member is told of its removal",
-            )?;
+            );
         }
         let mut removed = step.replica.members().removed();
         let is_overdue = removed.len() != self.reported.len()
             && raft.is_config_settled()
             && removed.any(|id| is_gone(id) && !self.reported.contains(&id));
-        require(!is_overdue, "a removal is reported as soon as its configuration is committed")
+        step.policies.expect(!is_overdue, "a removal is reported as soon as its configuration is committed");
+        Ok(())
     }
 }

@@ -103,28 +103,29 @@ impl Requests {
                     let lost = self.leaders_lost.values().next_back();
                     let has_stalled = self.stalled >= Some(arrived);
                     let is_replaced = lost >= Some(&arrived) && step.replica.status().leader.is_some();
-                    require(
+                    step.policies.expect(
                         !(has_stalled && is_replaced) || *error == Error::Timeout,
                         "a timeout under a stalled leader names no other cause",
-                    )?;
+                    );
                     let has_failed = is_replaced && !has_stalled;
-                    require(
+                    step.policies.expect(
                         has_failed == (*error == Error::TimeoutLeaderFailed),
                         "a timeout reports whether the leader was replaced",
-                    )?;
+                    );
                 }
                 Err(Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost) => {
-                    require(step.now >= arrived + timeout, "a request does not time out early")?
+                    step.policies.expect(step.now >= arrived + timeout, "a request does not time out early")
                 }
                 Err(_) => {}
             }
         }
         let Some((oldest, _)) = self.by_arrival.first() else { return Ok(()) };
         require(!step.replica.is_diverged(), "a diverged member fails all requests at once")?;
-        step.require_by(*oldest + timeout, "a request is answered by its timeout")
+        step.expect_by(*oldest + timeout, "a request is answered by its timeout");
+        Ok(())
     }
 
-    pub(super) fn check_forwarding(&mut self, step: &Step<'_>) -> Check {
+    pub(super) fn check_forwarding(&mut self, step: &Step<'_>) {
         let (leader, retry) = (remote_leader(step.replica), step.replica.config().read_retry);
         if step.is_leader_new {
             self.forwarded.values_mut().for_each(|sent| *sent = None);
@@ -134,26 +135,28 @@ impl Requests {
                 PeerMessage::LeaderRequest { request_id, .. } if Some(to) == leader => {
                     let earlier =
                         self.forwarded.get_mut(&RequestId(*request_id)).and_then(|sent| sent.replace(step.now));
-                    require(
+                    step.policies.expect(
                         step.is_leader_new || earlier.is_none_or(|at| step.now >= at + retry),
                         "a lease request is retried only after a pause",
-                    )?;
+                    );
                 }
                 PeerMessage::LeaderReply { reply: None, .. } if Some(to) == self.to_decline => self.to_decline = None,
                 PeerMessage::ReadIndexReply { .. } => self.peer_reads = self.peer_reads.saturating_sub(1),
                 _ => {}
             }
         }
-        require(
+        step.policies.expect(
             self.to_decline.is_none() && (self.peer_reads == 0 || leads(step.replica)),
             "a member that does not lead declines its peers' requests",
-        )?;
-        require(
+        );
+        step.policies.expect(
             self.replied.values().all(|index| *index > step.replica.applied_index()),
             "the leader's reply is passed on without delay",
-        )?;
-        let Some(oldest) = self.forwarded.values().min().filter(|_| leader.is_some()) else { return Ok(()) };
-        let sent = oldest.ok_or("a lease request is sent to each new leader at once")?;
-        step.require_by(sent + 4 * retry, "an unanswered lease request is retried")
+        );
+        let Some(oldest) = self.forwarded.values().min().filter(|_| leader.is_some()) else { return };
+        let Some(sent) = *oldest else {
+            return step.policies.expect(false, "a lease request is sent to each new leader at once");
+        };
+        step.expect_by(sent + 4 * retry, "an unanswered lease request is retried");
     }
 }

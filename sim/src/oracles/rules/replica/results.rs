@@ -64,7 +64,7 @@ impl Results {
         }
     }
 
-    pub(super) fn check_raft(&mut self, replica: &Replica, step: &RaftStep<'_>) -> Check {
+    pub(super) fn check_raft(&mut self, replica: &Replica, step: &RaftStep<'_>) {
         let timeout = replica.config().request_timeout;
         for output in step.outputs {
             let raft::Output::Commit { entries } = output else { continue };
@@ -79,31 +79,33 @@ impl Results {
         }
         match step.input {
             raft::Input::Propose { commands } => {
-                require(
+                step.policies.expect(
                     !commands.iter().any(|command| self.early.contains(command)),
                     "a leader defers the writes of a follower that may need a snapshot",
-                )?;
+                );
                 for index in (step.before.last.0 + 1..=step.after.last.0).map(LogIndex) {
                     let Some(member) = step.raft.entry(index).and_then(command_of).and_then(writer) else { continue };
                     self.awaited.extend(self.forwarded.get(&member).map(|at| (member, (index, *at + timeout))));
                 }
-                Ok(())
             }
             raft::Input::Applied { .. } if step.raft.log_start() > step.before.start => {
                 let is_dropped = |(member, &(index, until)): (&NodeId, &(LogIndex, Instant))| {
                     step.now < until
                         && matched(step.raft, *member).is_some_and(|it| it < index.min(step.raft.log_start()))
                 };
-                require(
+                step.policies.expect(
                     !self.awaited.iter().any(is_dropped) || self.committed_bytes >= KEPT_BYTES_MIN,
                     "a leader keeps the entries that a follower needs for the results of its writes",
-                )
+                );
             }
-            raft::Input::Applied { index, .. } if *index > step.raft.log_start() => require(
-                step.raft.kept_for_results().is_none() || self.last_foreign.is_some_and(|at| step.now < at + timeout),
-                "entries are kept for another member's results for at most one request timeout",
-            ),
-            _ => Ok(()),
+            raft::Input::Applied { index, .. } if *index > step.raft.log_start() => {
+                step.policies.expect(
+                    step.raft.kept_for_results().is_none()
+                        || self.last_foreign.is_some_and(|at| step.now < at + timeout),
+                    "entries are kept for another member's results for at most one request timeout",
+                );
+            }
+            _ => {}
         }
     }
 }

@@ -61,18 +61,20 @@ impl Outgoing {
         }
     }
 
-    fn check_sent(&mut self, chunk: &SnapshotChunk) -> Check {
+    fn check_sent(&mut self, step: &Step<'_>, chunk: &SnapshotChunk) {
         if self.chunk.is_some_and(|(highest, _)| chunk.sequence <= highest) {
-            return require(chunk.sequence <= self.may_be_lost, "a chunk is repeated only after a probe was answered");
+            step.policies
+                .expect(chunk.sequence <= self.may_be_lost, "a chunk is repeated only after a probe was answered");
+            return;
         }
         let (count, bytes) = (self.unacknowledged.len() as u64, self.unacknowledged.values().sum::<u64>());
         self.index = chunk.index;
         self.chunk = Some((chunk.sequence, chunk.last));
         self.unacknowledged.insert(chunk.sequence, chunk.rows.iter().map(|it| (it.0.len() + it.1.len()) as u64).sum());
-        require(
+        step.policies.expect(
             count == 0 || (chunk.sequence - count > 1 && count < WINDOW_CHUNKS && bytes < self.window),
             "several chunks are in flight only after chunk 1, and within the follower's window",
-        )
+        );
     }
 }
 
@@ -205,37 +207,42 @@ impl Snapshots {
 
     pub(super) fn check(&mut self, step: &Step<'_>) -> Check {
         for output in step.outputs {
-            if let Some(done) = self.check_output(step.now, output)? {
+            if let Some(done) = self.check_output(step, output)? {
                 self.due.retain(|(id, reaction, _)| (*id, *reaction) != done);
             }
         }
-        self.due.first().map_or(Ok(()), |(.., rule)| Err(*rule))?;
+        self.due.drain(..).for_each(|(.., rule)| step.policies.expect(false, rule));
         let running = self.outgoing.len() + usize::from(self.incoming.is_some());
-        require(self.reported == running, "the start and the end of each transfer are reported")?;
+        step.policies.expect(self.reported == running, "the start and the end of each transfer are reported");
         if !leads(step.replica) {
             self.requested.clear();
             return require(self.outgoing.is_empty(), "a leader that steps down releases its snapshots");
         }
         let is_running = |to: &NodeId| self.outgoing.values().any(|it| it.to == *to);
-        require(
+        step.policies.expect(
             self.requested.iter().all(is_running),
             "a requested snapshot is sent, and its result is reported to Raft",
-        )?;
+        );
         for outgoing in self.outgoing.values_mut() {
             if std::mem::take(&mut outgoing.is_acknowledged) {
                 outgoing.active = step.now;
             }
             if !outgoing.unacknowledged.is_empty() || !outgoing.is_reading {
-                step.require_by(
+                step.expect_by(
                     outgoing.active + PROBE_INTERVAL,
                     "an unacknowledged chunk is followed by a probe every second",
-                )?;
+                );
             }
         }
         Ok(())
     }
 
-    fn check_output(&mut self, now: Instant, output: &Output) -> Result<Option<(SnapshotId, Reaction)>, &'static str> {
+    fn check_output(
+        &mut self,
+        step: &Step<'_>,
+        output: &Output,
+    ) -> Result<Option<(SnapshotId, Reaction)>, &'static str> {
+        let now = step.now;
         Ok(Some(match *output {
             Output::ReadSnapshot { snapshot, to } => {
                 let outgoing = self.outgoing.entry(snapshot).or_insert_with(|| Outgoing::new(to, now));
@@ -244,7 +251,7 @@ impl Snapshots {
             }
             Output::Send { message: PeerMessage::Snapshot(ref chunk), .. } => {
                 let outgoing = self.outgoing.get_mut(&chunk.snapshot).ok_or("a released snapshot is not sent")?;
-                outgoing.check_sent(chunk)?;
+                outgoing.check_sent(step, chunk);
                 outgoing.active = now;
                 (chunk.snapshot, Reaction::Continue)
             }
