@@ -11,6 +11,8 @@ use std::fmt::{Debug, Display};
 use quorate_core::rng::Rng;
 
 use self::standalone::Standalone;
+use crate::devices::name::Roster;
+use crate::oracles::panics::catch_panic;
 use crate::oracles::{Class, Oracle, Verdict, Violation};
 pub(crate) use crate::plan::draw::below;
 use crate::plan::swarm::named_stream;
@@ -123,12 +125,13 @@ impl Test {
     /// Runs the test with the inputs of `seed`.
     pub(crate) fn run(&self, seed: u64) -> Verdict {
         let rng = &mut named_stream(seed, self.name);
-        let outcome = match self.body {
-            Body::Plain(test) => test(rng),
-            Body::OnStore(test) => test(Standalone::new(), rng),
-            Body::Seed(test) => return test(seed),
-        };
-        outcome.map_err(|error| self.failure(&*error))
+        let failure = |error: Box<dyn std::error::Error>| self.failure(&*error);
+        let verdict = catch_panic(|| match self.body {
+            Body::Plain(test) => test(rng).map_err(failure),
+            Body::OnStore(test) => test(Standalone::new(), rng).map_err(failure),
+            Body::Seed(test) => test(seed),
+        });
+        verdict.map_err(|violation| violation.redescribed(|text| Roster::default().rename(text)))
     }
 }
 

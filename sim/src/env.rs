@@ -19,6 +19,7 @@ use self::recorder::{Recorder, Recording};
 use self::situations::Situations;
 use self::totals::Totals;
 use self::transport::Transports;
+use crate::devices::name::Roster;
 use crate::devices::network::Network;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{EventQueue, Nanos, SECOND};
@@ -127,6 +128,7 @@ pub(crate) struct Env {
     pub(crate) stall_timeout: Nanos,
     /// The random streams have been replaced. See [`crate::devices::reseed`].
     pub(crate) is_reseeded: bool,
+    pub(crate) roster: Roster,
 }
 
 impl Env {
@@ -163,6 +165,7 @@ impl Env {
             disturbances: Disturbances::new(setup.machines()),
             stall_timeout: RETRY_TIME + ELECTION_TIMEOUTS * setup.knobs.election,
             is_reseeded: false,
+            roster: Roster::default(),
             setup,
         }
     }

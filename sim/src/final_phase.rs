@@ -461,7 +461,7 @@ impl FinalPhase {
 
     /// Cuts the power of all members, and begins the second round of probes.
     fn cut_power(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos) {
-        env.trace.event(now, Kind::Fault, 0, 1, &[], || "power cut of all members".into());
+        env.trace.event(now, Kind::Cluster, 0, 1, &[], || "power cut of all members".into());
         env.recorder.note(now, || TimelineEvent::Fault {
             text: "cuts the power of all members".into(),
             members: 0,
@@ -515,13 +515,13 @@ impl FinalPhase {
 }
 
 fn note_end_of_faults(env: &mut Env, now: Nanos) {
-    env.trace.event(now, Kind::Fault, 0, 0, &[], || "healing".into());
+    env.trace.event(now, Kind::Cluster, 0, 0, &[], || "healing".into());
     env.recorder.note(now, || TimelineEvent::Fault { text: "ends all faults".into(), members: 0, until: now });
 }
 
 /// Adds the healing of the last impaired members to the trace and the timeline.
 fn note_healing(env: &mut Env, now: Nanos, members: &str) {
-    env.trace.event(now, Kind::Fault, 0, 0, &[], || format!("healing of {members}"));
+    env.trace.event(now, Kind::Cluster, 0, 0, &[], || format!("healing of {members}"));
     env.recorder.note(now, || TimelineEvent::Fault { text: "heals the others".into(), members: 0, until: now });
 }
 

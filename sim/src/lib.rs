@@ -122,7 +122,7 @@ pub use self::{
     components::explore,
     devices::{backend, clock, disk, network, time, trace},
     env::{member, timeline},
-    explain::{causality, page, shrink, story},
+    explain::{page, shrink, story},
     modes::{failover, liveness, migrate, report, run, side_runs::SideRun, trials},
     plan::{call, schedule, script, swarm, text_file, workload},
 };

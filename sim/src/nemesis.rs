@@ -71,7 +71,7 @@ impl Nemesis {
             return;
         }
         let position = env.setup.schedule[..number].iter().filter(|it| !it.fault.needs_whole_run()).count();
-        env.trace.event(now, Kind::Fault, 0, position as u64, &[], || scheduled.to_string());
+        env.trace.event(now, Kind::Cluster, 0, position as u64, &[], || scheduled.to_string());
         self.inject(env, oracles, now, scheduled.fault);
     }
 
@@ -108,7 +108,7 @@ impl Nemesis {
         if env.is_healed {
             return; // Every fault has ended already.
         }
-        env.trace.event(now, Kind::Fault, 0, 0, &[], || format!("ends {end:?}"));
+        env.trace.event(now, Kind::Cluster, 0, 0, &[], || format!("ends {end:?}"));
         match end {
             FaultEnd::Partition(side) => env.for_each_crossing_link(side, |network, from, to| network.heal(from, to)),
             FaultEnd::Cut(from, to) => env.network.heal(from, to),

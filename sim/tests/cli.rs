@@ -201,8 +201,6 @@ fn options_for_one_seed_are_refused_for_many_and_the_other_way_round() {
         &["--report", "page.html"],
         &["--shrink", "story"],
         &["--shrink-cpu", "5"],
-        &["--causality"],
-        &["--causality-cpu", "5"],
         &["--log"],
         &["--print-schedule"],
     ];
@@ -217,7 +215,7 @@ fn options_for_one_seed_are_refused_for_many_and_the_other_way_round() {
 
 #[test]
 fn options_that_need_a_run_are_refused_with_print_schedule() {
-    for option in [&["--log"][..], &["--check"], &["--causality"], &["--shrink", "story"], &["--report", "page.html"]] {
+    for option in [&["--log"][..], &["--check"], &["--shrink", "story"], &["--report", "page.html"]] {
         refused(&[&["--seed", "1", "--print-schedule"], option].concat(), "cannot be used with");
     }
 }
@@ -258,7 +256,6 @@ fn times_that_are_not_positive_numbers_are_refused() {
         };
         refused("--cpu", &["mutants", "A15"]);
         refused("--shrink-cpu", &["--seed", "1", "--shrink", "story"]);
-        refused("--causality-cpu", &["--seed", "1", "--causality"]);
     }
     refused(&["mutants", "--cpu", "soon"], "invalid value 'soon'");
     refused(&["mutants", "--from", "18446744073709551615"], "not in 0..=9223372036854775807");
@@ -344,13 +341,12 @@ fn a_page_that_cannot_be_written_is_refused_before_the_run() {
 
 #[test]
 #[ignore = "slow: simulates a long run"]
-fn a_run_without_a_violation_has_a_page_and_no_curve() {
+fn a_run_without_a_violation_has_a_page() {
     let path = file("page.html", "");
-    let arguments = ["--seed", "1", "--duration", "10", "--causality", "--report", path.to_str().expect("UTF-8")];
+    let arguments = ["--seed", "1", "--duration", "10", "--report", path.to_str().expect("UTF-8")];
     let output = run(&arguments);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(output.status.code(), Some(0), "{text}");
-    assert!(text.contains("nothing was decided"), "{text}");
     assert!(fs::read_to_string(&path).expect("written").contains(r#""violation":null"#));
     fs::remove_file(path).expect("just written");
 }

@@ -5,12 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_sim::Scheduler::Queue;
-use quorate_sim::causality::Point;
 use quorate_sim::check::Violation;
 use quorate_sim::page::page;
 use quorate_sim::report::Recording;
 use quorate_sim::swarm::Setup;
-use quorate_sim::time::{MILLI, SECOND};
+use quorate_sim::time::SECOND;
 use quorate_sim::timeline::{TimedEvent, TimelineEvent};
 
 /// A value that tries to become markup.
@@ -41,7 +40,6 @@ try {
   check("followers are drawn", all.has(ROLES.Follower));
   check("members that are down are drawn", all.has(DOWN));
   check("the violation is drawn", all.has(BAD));
-  check("the curve is drawn", hits.some(h => h.about.includes("6 of 6 reruns")));
   check("answers are drawn", all.has(GOOD));
   const fills = new Set(), fillRect = pen.fillRect;
   pen.fillRect = (...rectangle) => { fills.add(pen.fillStyle); fillRect.apply(pen, rectangle); };
@@ -55,6 +53,7 @@ try {
   check("every member has a lane", canvas.dataset.lanes === String(data.lanes.length));
   check("the whole run is in view", view.from === 0 && view.to === data.end);
   const requests = Number(canvas.dataset.requests);
+  check("the totals count the drawn requests", el("totals").textContent.includes(requests.toLocaleString("en") + "requests"));
   check("requests are drawn", requests > 100);
   el("in").click();
   check("zoom in halves", near((view.to - view.from) * 2, data.end));
@@ -84,7 +83,7 @@ try {
   el("messages").click();
   el("member-0").click();
   check("a member can be hidden", Number(canvas.dataset.lanes) === data.lanes.length - 1 && Number(canvas.dataset.messages) < messages);
-  check("its events are hidden too", !text().includes("member 0"));
+  check("its events are hidden too", ![...el("events").rows].some(row => row.cells[1].textContent === "m1"));
   el("member-0").click();
   el("all").click();
   el("filter").value = "K001"; el("filter").dispatchEvent(new Event("input"));
@@ -138,9 +137,7 @@ fn a_browser_shows_the_page_and_its_controls_work() {
     let hostile = TimelineEvent::RequestSent { client: 0, call: u64::MAX, member: 0, text: HOSTILE.into() };
     timeline.events.push(TimedEvent { at: 5 * SECOND, event: hostile });
     report.violation = Some((Violation::new("liveness", "<b>nothing</b> moved"), 9 * SECOND));
-    let curve = [(0, 1), (4_000, 2), (4_100, 6), (9_000, 6)];
-    let curve = curve.map(|(at, failures)| Point { at: at * MILLI, samples: 6, failures });
-    let text = page(Queue, &setup, &report, &timeline, &curve);
+    let text = page(Queue, &setup, &report, &timeline);
     let (head, _) = text.rsplit_once("</html>").expect("a whole page");
     let path = std::env::temp_dir().join(format!("quorate-sim-{}.html", std::process::id()));
     fs::write(&path, format!("{head}{PROBE}")).expect("a temporary file");

@@ -168,3 +168,14 @@ fn a_mutant_that_only_a_deadline_detects_fails_the_search_once_it_recurs() {
     assert_eq!(simulator().args(["--mutant=C02", "--seeds", &range]).output().unwrap().status.code(), Some(1));
     fs::remove_dir_all(out).unwrap();
 }
+
+/// R53 confirms a follower's read without a quorum. No client gets a stale answer in so short a search, so only the rules see it.
+#[cfg(feature = "mutants")]
+#[test]
+fn a_planted_stale_read_fails_the_search_at_once() {
+    let out = directory("stale");
+    let (code, text) = search(&out, "--mutant R53 --seeds 1..5 --jobs 1 --shrink-cpu 1");
+    assert!(code == Some(1) && text.contains("has a contradiction") && text.contains("breaks the rule that"), "{text}");
+    assert!(!text.contains("NodeId("), "{text}");
+    fs::remove_dir_all(out).unwrap();
+}

@@ -10,6 +10,7 @@ use quorate_jepsen::watch::Truth;
 
 use super::Actor;
 use super::lock_clients::known_outcome;
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -360,8 +361,10 @@ impl ControlPlane {
         self.close_controller_watch(env, now, number, open);
         let link = self.link_of_control_client(ControlPlaneClient::Controller(number));
         let client = link - env.setup.clients;
-        env.recorder
-            .note(now, || TimelineEvent::Watch { client, text: format!("controller {number} -> {member} watches") });
+        env.recorder.note(now, || TimelineEvent::Watch {
+            client,
+            text: format!("controller {number} watches on {member}", member = Name(member)),
+        });
         let subscription = Subscription { client, connection };
         let at = env.request_arrival(now, link);
         let subscribe = Event::Subscribe { member, subscription, token: env.certificate(), requests: vec![request] };

@@ -10,6 +10,7 @@ use quorate_jepsen::history::{Observation, Op, Response};
 use quorate_member::rpc::Rpc;
 
 use super::{Actor, Outgoing};
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -169,7 +170,11 @@ impl KeyClients {
         let client = &mut self.clients[number];
         let member = client.caller.member;
         let (rpc, bytes) = encode_request(&request);
-        let text = if env.trace.has_log() { format!("asks {member} {request:?}") } else { String::new() };
+        let text = if env.trace.has_log() {
+            format!("asks {member} {request:?}", member = Name(member))
+        } else {
+            String::new()
+        };
         env.trace.event(now, Kind::Client, number, trace_number(rpc), &bytes, || text);
         let call = CallId { client: number, call: client.caller.send(request.clone(), now) };
         if let ClientRequest::TimeToLive(id) = request {

@@ -6,6 +6,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_jepsen::history::{Op, Response};
 
 use super::{Actor, Outgoing};
+use crate::devices::name::Name;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
@@ -147,7 +148,11 @@ impl Operators {
         let number = link - self.links.start;
         let member = self.operators[number].caller.member;
         env.workload_requests += 1;
-        let text = if env.trace.has_log() { format!("asks {member} {request:?}") } else { String::new() };
+        let text = if env.trace.has_log() {
+            format!("asks {member} {request:?}", member = Name(member))
+        } else {
+            String::new()
+        };
         let encoded = encode_request(&request);
         env.trace.event(now, Kind::Client, link, trace_number(encoded.0), &encoded.1, || text);
         let operator = &mut self.operators[number];

@@ -32,7 +32,8 @@ pub(crate) fn set_up_machines(env: &mut Env, oracles: &Oracles, now: Nanos, list
         state.frames_valid_since = state.epoch;
         let epoch = state.epoch;
         env.totals.members_joined += 1;
-        env.trace.event(now, Kind::Fault, machine, id.0, &[], || format!("the machine is set up for {id}"));
+        env.roster.add(id, machine);
+        env.trace.event(now, Kind::Fault, machine, id.0, &[], || format!("joins with the ID {:x}", id.0));
         env.events.push(now + delay, queue::NEMESIS, Event::Start { member: machine, epoch });
     }
 }

@@ -3,12 +3,14 @@
 use std::ops::Range;
 
 use super::Actor;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
 use crate::env::member::v2::{Received, Sent, Task};
+use crate::env::timeline::TimelineEvent;
 use crate::oracles::Oracles;
 use crate::plan::swarm::pick;
 use crate::plan::workload::caller;
@@ -51,8 +53,12 @@ impl Actor for V2Clients {
         if timer != client.timer {
             return;
         }
-        if let Some((call, member, epoch)) = client.open.take().filter(|_| client.watch.is_some()) {
-            send(env, now, link, (member, epoch), Task::Close(call));
+        if let Some((call, member, epoch)) = client.open.take() {
+            let text = if client.watch.is_some() { "answered until the client closes it" } else { "timed out" };
+            env.recorder.note(now, || TimelineEvent::RequestEnded { client: link, call, text: text.into() });
+            if client.watch.is_some() {
+                send(env, now, link, (member, epoch), Task::Close(call));
+            }
         }
         self.calls += 1;
         let rng = &mut env.client_links[link].rng;
@@ -72,13 +78,17 @@ impl Actor for V2Clients {
         let timeout = pick(rng, &[(1, 50 * MILLI), (4, SECOND), (2, 3 * SECOND)]);
         let members = oracles.members_to_ask(env);
         let member = caller::pick(&mut env.client_links[link].rng, &members);
-        env.trace.event(now, Kind::Client, link, self.calls, &[], || format!("v2 {} asks {member} {op:?}", self.calls));
+        env.trace.event(now, Kind::Client, link, self.calls, &[], || {
+            format!("v2 {} asks {member} {op}", self.calls, member = Name(member))
+        });
         // A member without a process refuses the connection.
         if env.machines[member].process.is_none() {
             return self.schedule_step(env, link, now + 10 * MILLI);
         }
         let epoch = env.machines[member].epoch;
         client.open = Some((self.calls, member, epoch));
+        let (call, text) = (self.calls, || format!("v2 {op}"));
+        env.recorder.note(now, || TimelineEvent::RequestSent { client: link, call, member, text: text() });
         let sent = Sent { id: CallId { client: link, call: self.calls }, op, at: now, seen: self.seen };
         send(env, now, link, (member, epoch), Task::Arrive(sent));
         self.schedule_step(env, link, now + timeout);
@@ -129,6 +139,10 @@ impl V2Clients {
             watch.from = next.filter(|_| body["errorCode"] != 401);
         }
         if !continues {
+            env.recorder.note(now, || {
+                let text = body["message"].as_str().map_or("answered".into(), |message| format!("refused, {message}"));
+                TimelineEvent::RequestEnded { client: call.client, call: call.call, text }
+            });
             client.open = None;
             let pause = if client.watch.is_some() { 20 * MILLI } else { self.pause };
             let at = now + MILLI + env.client_links[call.client].rng.below(pause);

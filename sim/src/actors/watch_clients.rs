@@ -9,6 +9,7 @@ use quorate_core::Revision;
 use quorate_jepsen::watch::Truth;
 
 use super::Actor;
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -182,7 +183,11 @@ impl WatchClients {
         }
         env.recorder.note(now, || {
             let kind = ActionKind::Watch { member, new: encode_creates(&new) };
-            let text = format!("-> {member} {}", ClientAction { at: now, client: number, kind }.describe());
+            let text = format!(
+                "to {member}: {}",
+                ClientAction { at: now, client: number, kind }.describe(),
+                member = Name(member)
+            );
             TimelineEvent::Watch { client: number, text }
         });
         let client = &mut self.clients[number];

@@ -459,6 +459,7 @@ async fn run_cluster(world: Weak<RefCell<World>>, nodes: Option<Rc<RefCell<Nodes
         }
         nodes.iter().for_each(|nodes| nodes.borrow_mut().follow(world));
     };
+    let result = result.map_err(|violation| violation.redescribed(|text| world().borrow().env.roster.rename(text)));
     nodes.iter().for_each(|nodes| nodes.borrow_mut().stop(&mut world().borrow_mut()));
     let exchange = &mut *lock(&exchange);
     #[cfg(feature = "grpc")]

@@ -13,6 +13,7 @@ use self::run::Run;
 pub use self::scenario::Scenario;
 use self::scenario::Step;
 use crate::components::Outcome;
+use crate::devices::name::Roster;
 use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::oracles::{Oracle, Verdict, Violation};
 
@@ -38,7 +39,9 @@ pub fn explore(scenario: &Scenario, deviations: usize, (part, parts): (u64, u64)
             let outcome = run.bootstrap().and_then(|()| search.branch(&mut run, deviations));
             outcome.map_err(|error| Oracle::SmallRuns.violation(error.to_string()))
         });
-        let log = run.log.take().unwrap_or_default();
+        let rename = |text: &str| Roster::default().rename(text);
+        let verdict = verdict.map_err(|violation| violation.redescribed(rename));
+        let log = run.log.iter().flatten().map(|line| rename(line)).collect();
         scenario.deviations.append(&mut search.path);
         Explored { runs: search.runs, failure: verdict.err().map(|violation| (violation, scenario)), log }
     })

@@ -163,7 +163,7 @@ impl<M: Machine> Cluster<M> {
             at = next;
             self[at].machine.handle(now, input, &mut outputs);
         }
-        panic!("member {at} takes steps without end at {now:?}");
+        panic!("{at:?} takes steps without end at {now:?}");
     }
 
     /// Executes an output, and returns the resulting input with its receiver.
@@ -244,7 +244,7 @@ impl<M: Machine> Cluster<M> {
             let next = self.members.iter().map(|(id, member)| (member.machine.deadline(), *id)).min();
             let Some((deadline, at)) = next.filter(|(deadline, _)| *deadline <= end) else { break };
             wakes = if deadline > self.now { 0 } else { wakes + 1 };
-            assert!(wakes < STEPS_MAX, "member {at} asks to be woken without end at {:?}", self.now);
+            assert!(wakes < STEPS_MAX, "{at:?} asks to be woken without end at {:?}", self.now);
             self.now = self.now.max(deadline);
             self.step(at, M::input(Event::Wake));
         }

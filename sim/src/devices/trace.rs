@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use crate::devices::name::{Name, Roster};
 use crate::devices::time::Nanos;
 
 /// The kind of an event. Its number is part of the hash.
@@ -20,12 +21,14 @@ pub enum Kind {
     Network,
     /// A client sent a request or got a response.
     Client,
-    /// The nemesis injected or ended a fault.
+    /// A fault has hit a member.
     Fault,
     /// A member started, stopped, changed its role.
     Member,
-    /// An oracle recorded something.
-    Check,
+    /// Something has happened to the whole run, such as a fault of the schedule.
+    Cluster,
+    /// A member has received a call, or works on one.
+    Call,
 }
 
 /// A running 64-bit hash, cheap enough for every byte that moves.
@@ -91,7 +94,7 @@ impl Trace {
         Self { digest: Digest::default(), events: 0, log: log.then(Vec::new) }
     }
 
-    /// Adds an event. `place` is the member or client, `number` and `bytes` distinguish the event from others of its
+    /// Adds an event. `place` is the client for [`Kind::Client`], and otherwise the member. `number` and `bytes` distinguish the event from others of its
     /// kind. `text` is called only if a log is kept.
     pub fn event(
         &mut self,
@@ -107,6 +110,11 @@ impl Trace {
         if let Some(log) = &mut self.log {
             let mut line = String::new();
             let (seconds, nanos) = (now / 1_000_000_000, now % 1_000_000_000);
+            let place = match kind {
+                Kind::Cluster => String::new(),
+                Kind::Client => place.to_string(),
+                _ => Name(place).to_string(),
+            };
             write!(
                 line,
                 "{seconds:>4}.{nanos:09} {:<8} {place:>2} {} #{:016x}",
@@ -135,6 +143,11 @@ impl Trace {
     #[must_use]
     pub fn has_log(&self) -> bool {
         self.log.is_some()
+    }
+
+    /// Shows the members in the log by their names.
+    pub(crate) fn rename_members(&mut self, roster: &Roster) {
+        self.log.iter_mut().flatten().for_each(|line| *line = roster.rename(line));
     }
 
     /// The log, if one was kept.

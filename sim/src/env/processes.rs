@@ -390,7 +390,7 @@ impl Env {
         }
         self.kill(now, machine, 0, CrashKind::Process);
         self.totals.members_retired += 1;
-        self.trace.event(now, Kind::Fault, machine, id.0, &[], || format!("the machine of {id} is given up"));
+        self.trace.event(now, Kind::Fault, machine, id.0, &[], || "is given up".into());
         let machine = &mut self.machines[machine];
         machine.replace_disk();
         machine.id = None;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use crate::devices::name::{Name, Roster};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// The events of a run, in order.
@@ -45,12 +46,19 @@ pub enum TimelineEvent {
     RequestEnded { client: usize, call: u64, text: String },
     /// A client of watches did or received something.
     Watch { client: usize, text: String },
+    /// A trial that follows the main run has failed, after these steps.
+    TrialFailed { name: &'static str, steps: Vec<String> },
 }
 
 /// A time as text: seconds, with microseconds behind the point.
 #[must_use]
 pub fn seconds(at: Nanos) -> String {
     format!("{}.{:06}", at / SECOND, at % SECOND / MICRO)
+}
+
+/// Describes a failed trial in one line.
+pub(crate) fn describe_trial(name: &str, steps: &[String]) -> String {
+    format!("{name} fails{}{}", if steps.is_empty() { "" } else { " after: " }, steps.join("; "))
 }
 
 impl Timeline {
@@ -85,6 +93,22 @@ impl Timeline {
         }
     }
 
+    /// Shows the members in all texts by their names.
+    pub(crate) fn rename_members(&mut self, roster: &Roster) {
+        for TimedEvent { event, .. } in &mut self.events {
+            match event {
+                TimelineEvent::Fault { text, .. }
+                | TimelineEvent::Started { text, .. }
+                | TimelineEvent::Died { text, .. }
+                | TimelineEvent::Frame { text, .. }
+                | TimelineEvent::RequestSent { text, .. }
+                | TimelineEvent::RequestEnded { text, .. }
+                | TimelineEvent::Watch { text, .. } => *text = roster.rename(text),
+                TimelineEvent::Status { .. } | TimelineEvent::TrialFailed { .. } => {}
+            }
+        }
+    }
+
     /// Returns when and how the request ended that was sent in the event at this position.
     pub(crate) fn end_of_request(&self, position: usize) -> Option<(Nanos, &str)> {
         let TimelineEvent::RequestSent { client, call, .. } = self.events[position].event else { return None };
@@ -107,19 +131,20 @@ impl Timeline {
         for (n, TimedEvent { at, event }) in self.events.iter().enumerate().filter(|(_, event)| event.at <= until) {
             let (who, text) = match event {
                 TimelineEvent::Fault { text, .. } => ("nemesis".into(), text.clone()),
-                TimelineEvent::Started { member, text } => (format!("member {member}"), text.clone()),
-                TimelineEvent::Died { member, text } => (format!("member {member}"), text.clone()),
+                TimelineEvent::Started { member, text } => (Name(*member).to_string(), text.clone()),
+                TimelineEvent::Died { member, text } => (Name(*member).to_string(), text.clone()),
                 TimelineEvent::Status { member, role: "Leader", term, .. } if !leaders.contains(&(*member, *term)) => {
                     leaders.push((*member, *term));
-                    (format!("member {member}"), format!("leads term {term}"))
+                    (Name(*member).to_string(), format!("leads term {term}"))
                 }
                 TimelineEvent::RequestSent { client, member, text, .. } => {
                     let end =
                         self.end_of_request(n).map(|(end, text)| format!("{text} after {} ms", (end - at) / MILLI));
                     let end = end.unwrap_or_else(|| "(no answer yet)".into());
-                    (format!("client {client}"), format!("-> {member} {text}: {end}"))
+                    (format!("client {client}"), format!("to {}: {text}: {end}", Name(*member)))
                 }
                 TimelineEvent::Watch { client, text } => (format!("watcher {client}"), text.clone()),
+                TimelineEvent::TrialFailed { name, steps } => ("trial".into(), describe_trial(name, steps)),
                 TimelineEvent::Status { .. } | TimelineEvent::Frame { .. } | TimelineEvent::RequestEnded { .. } => {
                     continue;
                 }

@@ -117,7 +117,8 @@ impl Env {
         let result = input(&mut self.transports.peer(machine, peer)?.link, &mut outputs);
         for output in outputs {
             if !matches!(output, Output::KeepAlive { .. }) {
-                self.trace.event(now, Kind::Network, machine, peer.0, &[], || format!("link with {peer}: {output:?}"));
+                self.trace
+                    .event(now, Kind::Network, machine, peer.0, &[], || format!("link with {peer:?}: {output:?}"));
             }
             match output {
                 Output::KeepAlive { stream, is_spare } => _ = self.write(now, machine, stream, None, is_spare),

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use crate::devices::name::Name;
 use crate::devices::time::{MICRO, Nanos};
-use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
-use crate::explain::causality::Point;
-use crate::explain::story::explain_fault;
+use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent, describe_trial};
+use crate::explain::story::{explain_fault, promise};
 use crate::modes::report::Report;
-use crate::oracles::Oracle;
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
@@ -30,10 +29,10 @@ const PLACEHOLDER: &str = "/*DATA*/";
 /// The maximum number of messages on the page. The latest messages are kept.
 const FRAMES_MAX: usize = 40_000;
 
-/// Renders the page for a run. Pass an empty `curve` unless [`crate::explain::causality`] has computed one.
+/// Renders the page for a run.
 #[must_use]
-pub fn page(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> String {
-    page_with_log(scheduler, setup, report, timeline, curve, &[])
+pub fn page(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline) -> String {
+    page_with_log(scheduler, setup, report, timeline, &[])
 }
 
 /// A line of the log of an application that ran in the simulation.
@@ -50,10 +49,9 @@ pub(crate) fn page_with_log(
     setup: &Setup,
     report: &Report,
     timeline: &Timeline,
-    curve: &[Point],
     log: &[LogLine],
 ) -> String {
-    let mut data = data(scheduler, setup, report, timeline, curve);
+    let mut data = data(scheduler, setup, report, timeline);
     data["log"] = log.iter().map(|line| json!({"t": micros(line.at), "who": line.source, "text": line.text})).collect();
     data["end"] = json!(data["end"].as_u64().max(log.last().map(|line| micros(line.at))));
     let page = CONSOLE.iter().fold(TEMPLATE.to_owned(), |page, (place, text)| page.replacen(place, text, 1));
@@ -81,12 +79,12 @@ fn title(scheduler: Scheduler, setup: &Setup) -> String {
     format!("Seed {}: {members}{mode}, {clients}, scheduler {scheduler}", setup.seed)
 }
 
-fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline, curve: &[Point]) -> Value {
+fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline) -> Value {
     let (mut faults, mut members, mut watches, mut frames) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut requests: Vec<Request> = Vec::new();
     let mut pending: BTreeMap<(usize, u64), usize> = BTreeMap::new();
     let mut last_status: BTreeMap<usize, (&str, &str, u64)> = BTreeMap::new();
-    let mut end = report.violation.as_ref().map_or(0, |(_, at)| *at);
+    let mut end = report.violation.as_ref().map_or(0, |(_, at)| *at).max(report.totals.simulated_nanos);
     for TimedEvent { at, event } in &timeline.events {
         let t = micros(*at);
         end = end.max(*at);
@@ -121,6 +119,10 @@ fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timelin
                     requests[number].end = Some((*at, text.clone()));
                 }
             }
+            TimelineEvent::TrialFailed { name, steps } => {
+                let text = format!("runs a trial on disks of its own: {}", describe_trial(name, steps));
+                faults.push(json!({"t": t, "source": text, "plain": null, "members": 0, "until": t, "isTrial": true}));
+            }
             TimelineEvent::Watch { client, text } => watches.push(json!({"t": t, "client": client, "text": text})),
         }
     }
@@ -135,9 +137,8 @@ fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timelin
         })
     };
     let violation = report.violation.as_ref().map(|(it, at)| {
-        let promise = it.kind().map(Oracle::promise);
         json!({
-            "t": micros(*at), "oracle": it.oracle, "text": it.description(), "promise": promise,
+            "t": micros(*at), "oracle": it.oracle, "text": it.description(), "promise": promise(it),
             "class": it.class().to_string(), "meaning": it.class().meaning(),
         })
     });
@@ -145,7 +146,7 @@ fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timelin
         "title": title(scheduler, setup),
         "settings": setup.to_text(Some(scheduler)),
         "totals": BTreeMap::from_iter(report.totals.labelled()),
-        "lanes": (0..setup.machines()).map(|member| format!("member {member}")).collect::<Vec<_>>(),
+        "lanes": (0..setup.machines()).map(|member| Name(member).to_string()).collect::<Vec<_>>(),
         "end": micros(end).max(1),
         "violation": violation,
         "faults": faults,
@@ -154,7 +155,6 @@ fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timelin
         "requests": requests.iter().map(request).collect::<Vec<_>>(),
         "frames": kept.iter().map(frame).collect::<Vec<_>>(),
         "framesFrom": micros(frames_from),
-        "curve": curve.iter().map(|point| json!([micros(point.at), point.failures, point.samples])).collect::<Vec<_>>(),
     })
 }
 
@@ -175,7 +175,7 @@ mod tests {
         timeline
             .events
             .push(TimedEvent { at: 1, event: TimelineEvent::RequestSent { client: 0, call: 0, member: 0, text } });
-        let page = page(Scheduler::Queue, &setup, &report, &timeline, &[Point { at: 0, samples: 2, failures: 1 }]);
+        let page = page(Scheduler::Queue, &setup, &report, &timeline);
         assert_eq!(page.matches("</script>").count(), 2, "the data's element and the page's own");
         assert!(!page.contains("<!--"));
         assert!(
@@ -186,7 +186,7 @@ mod tests {
         let to = from + page[from..].find("</script>").expect("its end");
         let data: Value = serde_json::from_str(&page[from..to]).expect("JSON");
         assert_eq!(data["lanes"].as_array().map(Vec::len), Some(setup.machines()));
-        for list in ["faults", "members", "watches", "requests", "frames", "curve"] {
+        for list in ["faults", "members", "watches", "requests", "frames"] {
             assert!(data[list].as_array().is_some_and(|list| !list.is_empty()), "{list}");
         }
         assert!(data["requests"].to_string().contains("<!--<script>"));

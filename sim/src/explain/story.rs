@@ -1,7 +1,10 @@
 //! Tells a failed run in a few lines of plain text.
 
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, format_seconds};
 use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
+use crate::modes::trials;
+use crate::oracles::{Oracle, Violation};
 use crate::plan::schedule::ScheduledFault;
 
 /// The last lines of a story are always kept, because they lead to the violation.
@@ -18,8 +21,17 @@ enum Weight {
     Fault,
 }
 
+/// Returns the promise that `violation` breaks. For a trial, that is the trial's own description.
+#[must_use]
+pub fn promise(violation: &Violation) -> &'static str {
+    let name = violation.description().strip_prefix("trial ").and_then(|rest| Some(rest.split_once(": ")?.0));
+    let trial = trials::catalogue().find(|trial| Some(trial.name) == name);
+    trial.map(|trial| trial.about).or(violation.kind().map(Oracle::promise)).unwrap_or_default()
+}
+
 /// Returns at most `lines_max` lines about the faults, elections and requests up to the time `until`. The faults have ended
-/// at `healed`. If there are more events, the last line says how many it omits.
+/// at `healed`. If there are more events, the last line says how many it omits. If a trial has failed after the main run,
+/// the lines are the steps of that trial.
 #[must_use]
 pub fn story(timeline: &Timeline, healed: Nanos, until: Nanos, lines_max: usize) -> Vec<String> {
     let all = lines(timeline, healed, until);
@@ -35,6 +47,11 @@ pub fn story(timeline: &Timeline, healed: Nanos, until: Nanos, lines_max: usize)
 }
 
 fn lines(timeline: &Timeline, healed: Nanos, until: Nanos) -> Vec<(Weight, String)> {
+    let last = timeline.events.iter().rfind(|it| it.at <= until);
+    if let Some(TimedEvent { event: TimelineEvent::TrialFailed { name, steps }, .. }) = last {
+        let title = (Weight::Fault, format!("The trial {name} follows the main run, on disks of its own."));
+        return [title].into_iter().chain(steps.iter().map(|step| (Weight::Action, format!("  {step}")))).collect();
+    }
     let (mut lines, mut leader) = (Vec::new(), None);
     for (position, TimedEvent { at, event }) in timeline.events.iter().enumerate().filter(|(_, it)| it.at <= until) {
         let of_client = if *at < healed { Weight::Action } else { Weight::Check };
@@ -44,12 +61,12 @@ fn lines(timeline: &Timeline, healed: Nanos, until: Nanos) -> Vec<(Weight, Strin
             }
             TimelineEvent::Status { member, role: "Leader", term, .. } if leader != Some((*member, *term)) => {
                 leader = Some((*member, *term));
-                (Weight::Election, format!("Member {member} leads term {term}"))
+                (Weight::Election, format!("{member} leads term {term}", member = Name(*member)))
             }
             TimelineEvent::RequestSent { client, member, text, .. } => {
                 let end = timeline.end_of_request(position).filter(|(at, _)| *at <= until);
                 let outcome = end.map_or("no answer yet", |(_, outcome)| outcome);
-                (of_client, format!("Client {client} to member {member}: {text}: {outcome}"))
+                (of_client, format!("Client {client} to {member}: {text}: {outcome}", member = Name(*member)))
             }
             TimelineEvent::Watch { client, text } => (of_client, format!("Watcher {client} {text}")),
             _ => continue,
@@ -88,12 +105,24 @@ mod tests {
         assert_eq!(
             story(&timeline, 2 * SECOND, 9 * SECOND, 5),
             [
-                "  0.000 s  Client 0 to member 1: put k 0: answered",
+                "  0.000 s  Client 0 to m2: put k 0: answered",
                 "  1.000 s  All members lose power for 0.005 s",
-                "  8.000 s  Client 0 to member 1: put k 6: no answer yet",
-                "  9.000 s  Client 0 to member 1: put k 7: no answer yet",
+                "  8.000 s  Client 0 to m2: put k 6: no answer yet",
+                "  9.000 s  Client 0 to m2: put k 7: no answer yet",
                 "(The report has 5 more events.)",
             ]
         );
+    }
+
+    #[test]
+    fn a_failed_trial_has_its_own_promise_and_story() {
+        let violation = Oracle::Standalone.violation("trial survivor: m1 does not start");
+        assert!(promise(&violation).starts_with("A cluster that has lost its quorum is rebuilt from a survivor"));
+        let blackout = TimelineEvent::Fault { text: "blackout down=5ms".into(), members: 0, until: 5 * MILLI };
+        let trial = TimelineEvent::TrialFailed { name: "survivor", steps: vec!["m2 stops".into()] };
+        let mut timeline = Timeline::default();
+        timeline.events = vec![TimedEvent { at: 0, event: blackout }, TimedEvent { at: SECOND, event: trial }];
+        let lines = story(&timeline, SECOND, SECOND, 5);
+        assert_eq!(lines, ["The trial survivor follows the main run, on disks of its own.", "  m2 stops"]);
     }
 }

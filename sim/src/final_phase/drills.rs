@@ -21,6 +21,7 @@ use self::calls::plan_required_calls;
 use self::snapshot::plan_snapshot_drill;
 use super::probe::Probe;
 use crate::actors::Actors;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -136,7 +137,7 @@ impl Drills {
             Next::Write(value_bytes) => self.send_load(env, oracles, probe, now, value_bytes),
             Next::Wait => {}
             Next::Done => {
-                env.trace.event(now, Kind::Fault, 0, 0, &[], || "a drill has passed".into());
+                env.trace.event(now, Kind::Cluster, 0, 0, &[], || "a drill has passed".into());
                 return Ok(false);
             }
         }
@@ -232,8 +233,10 @@ fn watcher_drill_step(
         Some(_) if now <= oracles.deadline(env, due) => Ok(Next::Write(0)),
         Some(next) => {
             let member = client.member;
-            let text =
-                format!("a watcher on member {member} is still at revision {next} and has not passed {revision}");
+            let text = format!(
+                "a watcher on {member} is still at revision {next} and has not passed {revision}",
+                member = Name(member)
+            );
             Err(Oracle::Load.suspicion(text))
         }
     }

@@ -7,6 +7,7 @@
 use quorate_core::LogIndex;
 
 use super::probe::Probe;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -116,8 +117,9 @@ impl IdleReads {
             self.step = Step::Reading(member, now);
         } else if now > since + idle_read_time_max(env) {
             let text = format!(
-                "member {member} follows the leader of an idle cluster, but has not answered a linearizable read for {} ms",
-                (now - since) / MILLI
+                "{member} follows the leader of an idle cluster, but has not answered a linearizable read for {} ms",
+                (now - since) / MILLI,
+                member = Name(member)
             );
             env.trace.event(now, Kind::Fault, member, 0, &[], || text.clone());
             env.recorder.note(now, || TimelineEvent::Fault { text: text.clone(), members: 1 << member, until: now });

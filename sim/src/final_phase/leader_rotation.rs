@@ -52,7 +52,7 @@ impl LeaderRotation {
             && let Some(process) = &mut env.machines[leader].process
         {
             process.transfer(to);
-            env.trace.event(now, Kind::Fault, leader, to.0, &[], || format!("transfers leadership to {to}"));
+            env.trace.event(now, Kind::Fault, leader, to.0, &[], || format!("transfers leadership to {to:?}"));
             env.schedule_turns(now, leader);
         }
     }

@@ -17,6 +17,7 @@ use quorate_core::{Incarnation, Instant, LogIndex, Term};
 use super::probe::Probe;
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
+use crate::devices::name::Name;
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
@@ -216,7 +217,7 @@ fn check_refused(env: &Env, member: usize, how: &str, image: &Image, rng: &mut R
             Err(_) if image.state.inventory() != before => "changes its state and refuses to start".to_owned(),
             Err(_) => continue,
         };
-        return Err(Oracle::Recovery.violation(format!("member {member} {problem} {how}")));
+        return Err(Oracle::Recovery.violation(format!("{member} {problem} {how}", member = Name(member))));
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use quorate_core::rng::Rng;
 
 use super::probe::Probe;
 use super::rolling_restart::is_settled;
+use crate::devices::name::{Name, names};
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
@@ -171,7 +172,8 @@ impl Outage {
     ) -> Verdict {
         let slow = env.members().into_iter().filter(|member| is_slow(env, *member)).count() as u64;
         if now > began + slow * HANDOVER_TIME_MAX {
-            let text = format!("the slow member {:?} still leads after {} s", env.leader(), (now - began) / SECOND);
+            let text =
+                format!("the slow leader {} still leads after {} s", names(env.leader()), (now - began) / SECOND);
             return Err(Oracle::Liveness.suspicion(text));
         }
         // How soon the cluster replaces a slow leader is not up to clients.
@@ -206,8 +208,10 @@ impl Outage {
                 self.step = Step::Over;
             }
             _ if probe.is_late(now) => {
-                let text =
-                    format!("member {member} is fast again after its handover, but does not accept the leadership");
+                let text = format!(
+                    "{member} is fast again after its handover, but does not accept the leadership",
+                    member = Name(member)
+                );
                 return Err(Oracle::Liveness.suspicion(text));
             }
             (Some(leader), Some(id)) if now >= self.due && env.is_in_touch(member) => {

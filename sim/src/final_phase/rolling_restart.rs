@@ -8,6 +8,7 @@ use quorate_member::lifecycle::{Admission, Gate};
 use quorate_member::rpc::Rpc;
 use quorate_member::status::{Code, Status};
 
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::oracles::{Oracle, Verdict};
@@ -69,7 +70,7 @@ impl RollingRestart {
     /// Checks the error with which `member` has failed a call that arrived at time `arrived`.
     pub(crate) fn check_failure(&self, member: usize, (rpc, arrived): (Rpc, Nanos), status: &Status) -> Verdict {
         if status.code == Code::Unavailable && self.began().is_some_and(|began| arrived >= began) {
-            let text = format!("member {member} fails a {rpc:?} during a rolling restart: {status}");
+            let text = format!("{member} fails a {rpc:?} during a rolling restart: {status}", member = Name(member));
             return Err(Oracle::Rolling.suspicion(text));
         }
         Ok(())
@@ -78,7 +79,8 @@ impl RollingRestart {
     /// Checks what `member` would answer to a call that requires a leader.
     pub(crate) fn check_leader(&self, member: usize, gate: Gate) -> Verdict {
         if self.began().is_some() && gate.admit(true) == Admission::Refuse(Error::NoLeader) {
-            let text = format!("member {member} reports that there is no leader during a rolling restart");
+            let text =
+                format!("{member} reports that there is no leader during a rolling restart", member = Name(member));
             return Err(Oracle::Rolling.suspicion(text));
         }
         Ok(())

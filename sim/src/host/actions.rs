@@ -7,6 +7,7 @@ use quorate_core::{raft, replica};
 use quorate_member::applier;
 
 use super::Host;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, long_tail};
 use crate::devices::trace::Kind;
 use crate::env::RunStage;
@@ -49,11 +50,14 @@ impl Host<'_> {
             actions.transfers.drain(..).try_for_each(|answer| transfer::check(member, &answer))?;
         }
         if actions.is_other_cluster {
-            return Err(Oracle::Recovery
-                .violation(format!("member {member} wrongly concludes that its peers belong to another cluster")));
+            return Err(Oracle::Recovery.violation(format!(
+                "{member} wrongly concludes that its peers belong to another cluster",
+                member = Name(member)
+            )));
         }
         if std::mem::take(&mut actions.malformed) > 0 {
-            return Err(Oracle::Codec.violation(format!("member {member} received a frame that it cannot decode")));
+            return Err(Oracle::Codec
+                .violation(format!("{member} received a frame that it cannot decode", member = Name(member))));
         }
         if !actions.committed.is_empty() {
             let verdict = self.oracles.check_commits(self.env, now, member, &mut actions.committed);
@@ -135,7 +139,10 @@ impl Host<'_> {
         for status in changed.drain(..) {
             let leader = status.leader.and_then(|id| self.env.machine_of(id));
             self.env.trace.event(now, Kind::Member, member, status.term.0, &[status.role as u8], || {
-                format!("{status:?}{}", leader.map_or(String::new(), |leader| format!(", so member {leader} leads")))
+                format!(
+                    "{status:?}{}",
+                    leader.map_or(String::new(), |leader| format!(", so {leader} leads", leader = Name(leader)))
+                )
             });
             let id = self.env.machines[member].id.expect("a running process belongs to a member");
             let terms_led = self.oracles.consensus.terms_led();

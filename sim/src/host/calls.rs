@@ -36,7 +36,7 @@ impl Host<'_> {
         if let Some(reads) = &mut self.oracles.reads {
             reads.observe_call(now, member, call);
         }
-        self.env.trace.event(now, Kind::Client, member, call.call, &bytes, || format!("{call:?} {rpc:?}"));
+        self.env.trace.event(now, Kind::Call, member, call.call, &bytes, || format!("{call:?} {rpc:?}"));
         match &mut self.env.machines[member].process {
             None => self.env.send_answer(now, call, Err(CallError::Refused)),
             Some(process) => {

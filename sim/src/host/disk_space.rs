@@ -6,6 +6,7 @@ use quorate_member::lifecycle::StreamKind;
 use quorate_member::space::CHECK_INTERVAL;
 
 use super::Host;
+use crate::devices::name::Name;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
@@ -84,7 +85,7 @@ impl Host<'_> {
                 process.space.backups.push(backup);
                 continue;
             };
-            self.env.trace.event(now, Kind::Client, member, kept_bytes, &[], || {
+            self.env.trace.event(now, Kind::Call, member, kept_bytes, &[], || {
                 format!("a backup that keeps {kept_bytes} bytes {end}")
             });
         }
@@ -109,9 +110,9 @@ impl Host<'_> {
         let read_time = pick(&mut rng, &[(1, 0), (1, 500), (2, 3_000), (2, 10_000)]) * MILLI;
         self.env
             .trace
-            .event(now, Kind::Client, member, read_time, &[], || format!("a backup begins, to take {read_time}"));
+            .event(now, Kind::Call, member, read_time, &[], || format!("a backup begins, to take {read_time}"));
         process.begin_backup(machine.clock.read(now), read_time).or_else(|error| {
-            let text = format!("member {member} serves, but refuses a backup: {error}");
+            let text = format!("{member} serves, but refuses a backup: {error}", member = Name(member));
             self.oracles.suspicions.raise(Oracle::Space.suspicion(text))
         })
     }

@@ -14,6 +14,7 @@ use quorate_member::rpc::Rpc;
 use quorate_member::status::Status;
 
 use super::Host;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::connections::InFlight;
@@ -190,7 +191,8 @@ impl Host<'_> {
         let status = process.status();
         let leads = status.role == Role::Leader && status.config.voters.len() > 1;
         if stop.was_leader && leads && has_served && !has_waited {
-            return Err(Oracle::Stop.suspicion(format!("member {member} turns clients away while it still leads")));
+            return Err(Oracle::Stop
+                .suspicion(format!("{member} turns clients away while it still leads", member = Name(member))));
         }
         Ok(())
     }
@@ -204,9 +206,10 @@ impl Host<'_> {
         let is_admitted = |call: &&InFlight| call.arrived >= connections.ready_at.unwrap_or(Nanos::MAX);
         if let Some(call) = connections.in_flight.values().find(is_admitted).filter(|_| now < stop.began + DRAIN_MIN) {
             let text = format!(
-                "member {member} exits from phase {before:?} with a {:?} in flight, {} ms after it was told to stop",
+                "{member} exits from phase {before:?} with a {:?} in flight, {} ms after it was told to stop",
                 call.rpc,
-                (now - stop.began) / MILLI
+                (now - stop.began) / MILLI,
+                member = Name(member)
             );
             self.oracles.suspicions.raise(Oracle::Stop.suspicion(text))?;
         }

@@ -7,6 +7,7 @@ use quorate_member::peer::link::Link;
 use quorate_member::peer::{EXCLUSION_POLL_INTERVAL, Identity, REMOVED_DELAY};
 
 use super::Host;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::event::{Event, LinkEvent, queue};
@@ -38,12 +39,16 @@ impl Host<'_> {
             assert!(own.check(Some(hello)).is_err(), "{} accepts a stream that is meant for {receiver}", own.member);
         }
         if is_another || !self.env.network.is_open(from, to) || epoch < self.env.machines[from].frames_valid_since {
-            self.env.trace.event(now, Kind::Network, to, from as u64, &[], || format!("lost in flight from {from}"));
+            self.env.trace.event(now, Kind::Network, to, from as u64, &[], || {
+                format!("lost in flight from {from}", from = Name(from))
+            });
             return Ok(());
         }
         let logs = self.env.trace.has_log();
         let text = if logs { describe(&bytes) } else { String::new() };
-        self.env.trace.event(now, Kind::Input, to, from as u64, &bytes, || format!("<- {from} {text}"));
+        self.env
+            .trace
+            .event(now, Kind::Input, to, from as u64, &bytes, || format!("<- {from} {text}", from = Name(from)));
         if self.env.machines[to].process.is_some() {
             let summary = Summary::of(&bytes);
             self.oracles.check_frame(self.env, now, to, sender, &summary)?;
@@ -108,7 +113,7 @@ impl Host<'_> {
     }
 
     fn learned_of_removal(&mut self, now: Nanos, machine: usize, id: NodeId) -> Verdict {
-        self.env.trace.event(now, Kind::Member, machine, id.0, &[], || format!("{id} learns that it was removed"));
+        self.env.trace.event(now, Kind::Member, machine, id.0, &[], || "learns that it was removed".into());
         self.oracles.membership.check_removed(id, "was told that it is removed")?;
         self.env.machines[machine].removed = true;
         self.env.events.push((Instant(now) + REMOVED_DELAY).0, queue::NEMESIS, Event::Retire { member: machine, id });
@@ -141,14 +146,14 @@ impl Host<'_> {
         // A member that a majority has started without may start over until it is readmitted.
         let is_uncounted = self.env.setup.late_start.is_some() && awaits_admission(self.env, member);
         if !machine.damage.may_be_excluded && !is_uncounted {
-            let text = format!("member {member} was excluded, although its state is correct");
+            let text = format!("{member} was excluded, although its state is correct", member = Name(member));
             self.oracles.suspicions.tolerate(Err(Oracle::State.violation(text)))?;
         }
         let incarnation = process.replica().raft().identity().incarnation;
         let is_named = process.published().view.excludes((id, incarnation));
         let is_over = is_named || (process.polls_for_exclusion() && is_excluded_by_cluster(self.env, id, incarnation));
         if !is_over && !is_uncounted && !self.env.machines[member].is_rolled_back {
-            let text = format!("member {member} was told that it is excluded, but no alarm names it");
+            let text = format!("{member} was told that it is excluded, but no alarm names it", member = Name(member));
             self.oracles.suspicions.tolerate(Err(Oracle::Exclusion.violation(text)))?;
         }
         self.env.totals.incarnations_excluded += 1;

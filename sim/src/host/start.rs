@@ -10,6 +10,7 @@ use quorate_member::peer::inquiry;
 use quorate_member::wal;
 
 use super::Host;
+use crate::devices::name::Name;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
@@ -119,7 +120,8 @@ impl Host<'_> {
             (process, false) => process,
             (Err(BootError::Backend(why)), true) => Err(BootError::Io(io::Error::other(why))),
             (_, true) => {
-                return Err(Oracle::Backend.violation(format!("member {member} mistakes an error of its backend")));
+                return Err(Oracle::Backend
+                    .violation(format!("{member} mistakes an error of its backend", member = Name(member))));
             }
         };
         let is_damaged = machine.is_log_damaged || machine.damage.lost_log_start.is_some();
@@ -153,7 +155,11 @@ impl Host<'_> {
             Err(BootError::TooNew(reason)) => {
                 return self.stop_outdated_member(now, member, id, &reason);
             }
-            Err(error) => return Err(Oracle::Recovery.violation(format!("member {member} does not start: {error:?}"))),
+            Err(error) => {
+                return Err(
+                    Oracle::Recovery.violation(format!("{member} does not start: {error:?}", member = Name(member)))
+                );
+            }
         };
         self.oracles.suspicions.tolerate(check_log_was_replaceable(self.env, member, &process))?;
         let machine = &mut self.env.machines[member];
@@ -269,7 +275,7 @@ impl Host<'_> {
     /// removed.
     pub(crate) fn stop_outdated_member(&mut self, now: Nanos, member: usize, id: NodeId, reason: &TooNew) -> Verdict {
         if !self.oracles.membership.is_removed(id) {
-            return Err(Oracle::Level.violation(format!("member {member} has to stop: {reason}")));
+            return Err(Oracle::Level.violation(format!("{member} has to stop: {reason}", member = Name(member))));
         }
         self.env.trace.event(now, Kind::Member, member, id.0, &[], || format!("was removed, and stops: {reason}"));
         self.env.retire(now, member, id);

@@ -4,6 +4,7 @@ use quorate_core::raft::Role;
 use quorate_member::applier::OpenError;
 
 use super::Host;
+use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::oracles::lost_state::check_single_exclusion;
@@ -52,8 +53,10 @@ impl Host<'_> {
         let (start, held) = (log.start(), log.last());
         match process.synced(mark) {
             Ok(true) if !machine.disk.has_proven_records() => {
-                let text =
-                    format!("member {member} is idle, but would mistake damage to its last records for a torn write");
+                let text = format!(
+                    "{member} is idle, but would mistake damage to its last records for a torn write",
+                    member = Name(member)
+                );
                 self.oracles.suspicions.tolerate(Err(Oracle::Recovery.violation(text)))?;
             }
             Ok(_) => {}
@@ -93,7 +96,9 @@ impl Host<'_> {
         let applied_before = process.published().applied;
         let result = process.apply(machine.clock.read(now), inputs_max, self.actions.get_or_insert_default());
         if machine.backends.take_failure() {
-            let ignored = || Oracle::Backend.violation(format!("member {member} ignores an error of its backend"));
+            let ignored = || {
+                Oracle::Backend.violation(format!("{member} ignores an error of its backend", member = Name(member)))
+            };
             let error = std::io::Error::other(result.err().ok_or_else(ignored)?.to_string());
             self.perform_actions(now, member)?;
             self.env.disk_failed(now, member, &error);
@@ -105,7 +110,9 @@ impl Host<'_> {
                 let id = machine.id.expect("a running process belongs to a member");
                 return self.stop_outdated_member(now, member, id, &reason);
             }
-            return Err(Oracle::Backend.violation(format!("member {member} cannot store its state: {error}")));
+            return Err(
+                Oracle::Backend.violation(format!("{member} cannot store its state: {error}", member = Name(member)))
+            );
         }
         let (digest, applied) = (machine.backends.digest(), process.published().applied);
         self.env.trace.event(now, Kind::Backend, member, digest, &[], || format!("applied {applied}"));

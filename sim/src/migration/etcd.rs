@@ -284,7 +284,7 @@ impl Guest for Etcd {
                 Input::Packet(from, Packet::Gone)
                     if cx.checks.switch.at.is_none() && !cx.checks.state.members.is_removed(cx.id) =>
                 {
-                    return Err(Oracle::Harm.violation(format!("member {from} makes etcd {} exit", cx.id)));
+                    return Err(Oracle::Harm.violation(format!("{from:?} makes the etcd {:?} exit", cx.id)));
                 }
                 Input::Packet(from, packet) => self.receive(from, packet, cx),
                 Input::Event(event) => self.serve(event, cx),

@@ -104,7 +104,7 @@ impl Scene<'_> {
     pub(super) fn disrupt_switch(&mut self, id: NodeId, role: Role) {
         if self.faults.role_to_mute.take_if(|it| *it == role).is_some() {
             let now = self.now();
-            self.note(|| format!("mutes member {id}"));
+            self.note(|| format!("mutes {id:?}"));
             self.faults.over_at = self.faults.over_at.max(now + SPAN_MAX);
             let cuts = self.cuts(SPAN_MAX, |from, _| from == id);
             return cuts.into_iter().for_each(|fault| _ = apply_fault(self.env, self.oracles, now, fault));

@@ -26,7 +26,7 @@ impl Forced {
         let process = start_guest(env, id, (&disk, &backends), machine.following.as_ref());
         process
             .map(Self)
-            .map_err(|error| Oracle::Recovery.violation(format!("the forced member {id} does not start: {error}")))
+            .map_err(|error| Oracle::Recovery.violation(format!("the forced {id:?} does not start: {error}")))
     }
 
     pub(super) fn follows_etcd(&self) -> bool {
@@ -56,7 +56,7 @@ impl Guest for Forced {
         for output in self.0.following.iter_mut().flat_map(|following| following.outputs.drain(..)) {
             match output {
                 Output::Send(message) => {
-                    return Err(Oracle::Harm.violation(format!("the forced member {} sends {message:?}", cx.id)));
+                    return Err(Oracle::Harm.violation(format!("the forced {:?} sends {message:?}", cx.id)));
                 }
                 Output::Ask { to, question } => cx.ask(to, question),
                 Output::Changed(_) | Output::SnapshotAck { .. } | Output::Stalemate(_) => {}
@@ -85,7 +85,7 @@ impl Guest for Forced {
 
     fn apply(&mut self, cx: &mut Context<'_>) -> Verdict {
         let result = self.0.apply(cx.local, usize::MAX, &mut Actions::default());
-        result.map_err(|error| Oracle::Backend.violation(format!("member {} cannot store its state: {error}", cx.id)))
+        result.map_err(|error| Oracle::Backend.violation(format!("{:?} cannot store its state: {error}", cx.id)))
     }
 }
 

@@ -229,7 +229,7 @@ impl Scene<'_> {
                     site.originals_after = (disk.log.start.1, disk.log.start.0);
                 }
                 Err(error) if is_founder => {
-                    return Err(Oracle::Recovery.violation(format!("member {id} cannot convert etcd's data: {error}")));
+                    return Err(Oracle::Recovery.violation(format!("{id:?} cannot convert etcd's data: {error}")));
                 }
                 // This etcd has not got as far as its own addition. After the switch, the member can recover without it.
                 Err(_) => return Ok(Some(disk).filter(|_| !is_switched)),

@@ -72,7 +72,7 @@ impl Checks {
                 self.log.check_passed_on(id, message)?;
             }
             Kind::AppendReply if !message.reject && self.log.is_untranslatable_through(message.index) => {
-                let text = format!("member {id} acknowledges an entry that it cannot translate");
+                let text = format!("{id:?} acknowledges an entry that it cannot translate");
                 return Err(Oracle::Translation.violation(text));
             }
             Kind::TransferLeader => self.counts.add(Count::Redirects, 1),
@@ -81,7 +81,7 @@ impl Checks {
                 if let Some(Provenance::ViaEtcd { boot_id, sequence }) = entry.ok().as_ref().and_then(provenance)
                     && !self.forwarded.insert((boot_id, sequence))
                 {
-                    let text = format!("member {id} forwards proposal {sequence} again, which etcd could apply twice");
+                    let text = format!("{id:?} forwards proposal {sequence} again, which etcd could apply twice");
                     return Err(Oracle::History.violation(text));
                 }
             }
@@ -123,8 +123,7 @@ impl Checks {
         let raw = self.log.in_log_of(entry.term.0, entry.index.0);
         let translation = raw.and_then(|raw| translate(raw, &self.rules).ok());
         *entry = translation.filter(|it| is_converted || it == entry).ok_or_else(|| {
-            Oracle::Translation
-                .violation(format!("entry {} of member {id} is not the translation of etcd's", entry.index))
+            Oracle::Translation.violation(format!("entry {} of {id:?} is not the translation of etcd's", entry.index))
         })?;
         Ok(())
     }
@@ -156,7 +155,7 @@ impl Checks {
     ) -> Verdict {
         let raft = replica.raft();
         if status.role != Role::Follower && raft.has_etcds_config() && following.is_some_and(has_difference) {
-            return Err(Oracle::Translation.violation(format!("member {id} campaigns although its state differs")));
+            return Err(Oracle::Translation.violation(format!("{id:?} campaigns although its state differs")));
         }
         if status.role != Role::Leader || self.log.leader(status.term) == Some((id, Program::Quorate)) {
             return Ok(());
@@ -173,9 +172,7 @@ impl Checks {
         let is_false_alarm = (status.halted.is_some() && self.log.untranslatable.is_none())
             || (has_difference(status) && self.state.differing != Some(id));
         if is_false_alarm {
-            return Err(
-                Oracle::Translation.violation(format!("member {id} stops serving without a reason: {status:?}"))
-            );
+            return Err(Oracle::Translation.violation(format!("{id:?} stops serving without a reason: {status:?}")));
         }
         Ok(())
     }
@@ -184,13 +181,13 @@ impl Checks {
     pub(crate) fn check_member(&self, id: NodeId, following: Option<&Status>, gate: Gate) -> Verdict {
         match following {
             _ if gate.is_healthy() && self.state.fenced == Some(id) => {
-                Err(Oracle::Translation.violation(format!("member {id} has forgotten that its state differs")))
+                Err(Oracle::Translation.violation(format!("{id:?} has forgotten that its state differs")))
             }
             None if self.switch.at.is_none() => {
-                Err(Oracle::Switch.violation(format!("member {id} answers 410 before the switch")))
+                Err(Oracle::Switch.violation(format!("{id:?} answers 410 before the switch")))
             }
             Some(status) if gate.is_healthy() && (status.halted.is_some() || has_difference(status)) => {
-                Err(Oracle::Translation.violation(format!("member {id} serves clients with {status:?}")))
+                Err(Oracle::Translation.violation(format!("{id:?} serves clients with {status:?}")))
             }
             _ => Ok(()),
         }

@@ -183,7 +183,7 @@ impl Scene<'_> {
         self.checks.counts.add(Count::SlowHashes, u64::from(self.plan.is_large));
         let is_early = observed.hash_asked.replace(local).is_some_and(|at| local < at + HASH_SHARE * HASH_TIME);
         if self.plan.is_large && has_result && is_early {
-            return Err(Oracle::Harm.suspicion(format!("member {id} keeps stalling etcd with hashes")));
+            return Err(Oracle::Harm.suspicion(format!("{id:?} keeps stalling etcd with hashes")));
         }
         Ok(())
     }

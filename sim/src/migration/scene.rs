@@ -49,7 +49,7 @@ impl Migration {
     /// Schedules the operator's first step, if the run is a migration.
     pub(crate) fn start(env: &mut Env) -> Option<Box<Self>> {
         let plan = env.setup.is_migration().then(|| Plan::draw(env.setup.seed))?;
-        env.trace.event(0, Kind::Check, 0, 0, &[], || format!("{plan:?}"));
+        env.trace.event(0, Kind::Cluster, 0, 0, &[], || format!("{plan:?}"));
         env.events.push(0, queue::NEMESIS, Event::MigrationTimer(Timer::Operator));
         Some(Box::new(Self {
             checks: Checks::new(&plan),
@@ -120,7 +120,7 @@ impl Scene<'_> {
     /// Adds an action of the operator to the trace and the timeline.
     pub(super) fn note(&mut self, text: impl Fn() -> String) {
         let (now, text) = (self.now(), || format!("operator: {}", text()));
-        self.env.trace.event(now, Kind::Check, 0, 0, &[], text);
+        self.env.trace.event(now, Kind::Cluster, 0, 0, &[], text);
         self.env.recorder.note(now, || TimelineEvent::Fault { text: text(), members: 0, until: now });
     }
 
@@ -133,7 +133,7 @@ impl Scene<'_> {
             Packet::Answer { process, .. } if process != machine.epoch => {}
             _ if !machine.is_running() => {}
             packet => {
-                let text = || format!("<- {} {}", place(from), packet.describe());
+                let text = || format!("<- {from:?} {}", packet.describe());
                 self.env.trace.event(now, Kind::Input, member, from.0, packet.bytes(), text);
                 match machine.has_guest {
                     true => self.run_guest_with(member, Input::Packet(from, packet))?,

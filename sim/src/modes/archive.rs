@@ -14,6 +14,7 @@ use quorate_member::archive::{Id, Report, Timeline};
 
 use self::second_act::SecondAct;
 use crate::devices::bucket::Condition;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -102,14 +103,14 @@ impl Ending<'_> {
     }
 
     fn leader(&self) -> Checked<usize> {
-        Ok(self.world.env.leader().ok_or_else(|| Failure::suspicion("there is no leader"))?)
+        self.world.env.leader().ok_or_else(|| Failure::suspicion("there is no leader"))
     }
 
     fn process(&self, member: usize) -> Checked<&Process> {
-        Ok(self.world.env.machines[member]
+        self.world.env.machines[member]
             .process
             .as_ref()
-            .ok_or_else(|| Failure::suspicion(format!("member {member} is down")))?)
+            .ok_or_else(|| Failure::suspicion(format!("{member} is down", member = Name(member))))
     }
 
     /// Returns the machines of the voters.
@@ -122,7 +123,7 @@ impl Ending<'_> {
 
     /// Returns the report of the leader's archiver.
     fn report(&self) -> Checked<Report> {
-        Ok(self.world.env.archive_report().cloned().ok_or_else(|| Failure::suspicion("the leader does not archive"))?)
+        self.world.env.archive_report().cloned().ok_or_else(|| Failure::suspicion("the leader does not archive"))
     }
 
     /// Whether a voter reports that it does not find the leader's uploads.
@@ -135,7 +136,7 @@ impl Ending<'_> {
     /// Adds a step to the trace and the timeline.
     fn note(&mut self, text: String) {
         let (env, now) = (&mut self.world.env, self.now);
-        env.trace.event(now, Kind::Fault, 0, 0, &[], || text.clone());
+        env.trace.event(now, Kind::Cluster, 0, 0, &[], || text.clone());
         env.recorder.note(now, || TimelineEvent::Fault { text, members: 0, until: now });
     }
 

@@ -10,9 +10,11 @@ use self::Disaster::{OnCluster, OnFinalState};
 use self::cluster::TrialCluster;
 use crate::components::store::keys::restore_and_use;
 use crate::components::{Outcome, Test, below};
+use crate::devices::name::Roster;
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::member::Process;
+use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Class, Oracle, Oracles, Verdict};
 use crate::plan::swarm::{Setup, Stream, named_stream};
 
@@ -71,12 +73,16 @@ pub(super) fn follow_run(env: &mut Env, oracles: &Oracles) -> Verdict {
         let (OnCluster { one_in, .. } | OnFinalState { one_in, .. }) = trial.body;
         if choices.chance(1, one_in) {
             let rng = &mut named_stream(env.setup.seed, trial.name);
-            oracles.suspicions.tolerate(run(trial, &env.setup, process, rng))?;
+            let (verdict, steps) = run(trial, &env.setup, process, rng);
+            if verdict.is_err() {
+                env.recorder.note(env.events.now(), || TimelineEvent::TrialFailed { name: trial.name, steps });
+            }
+            oracles.suspicions.tolerate(verdict)?;
             digest ^= rng.next_u64();
         }
     }
     // The digest of the trials' random choices lets the check of determinism cover them.
-    env.trace.event(env.events.now(), Kind::Disk, 0, digest, &[], || "the trials have passed".into());
+    env.trace.event(env.events.now(), Kind::Cluster, 0, digest, &[], || "the trials have passed".into());
     Ok(())
 }
 
@@ -88,22 +94,28 @@ pub(super) fn run_alone(trial: &Test<Disaster>, seed: u64) -> Verdict {
         let started = cluster.bootstrap(1).and_then(|()| cluster.write(3));
         started.map_err(|error| Oracle::Recovery.violation(format!("a sole member does not start: {error}")))?;
     }
-    run(trial, &setup, cluster.processes().next(), &mut named_stream(seed, trial.name))
+    run(trial, &setup, cluster.processes().next(), &mut named_stream(seed, trial.name)).0
 }
 
-fn run(trial: &Test<Disaster>, setup: &Setup, final_state: Option<&Process>, rng: &mut Rng) -> Verdict {
-    let outcome = match trial.body {
-        OnCluster { run, .. } => on_cluster(setup, run, rng),
-        OnFinalState { run, .. } => final_state.map_or(Ok(()), |process| run(process, rng)),
-    };
-    outcome.map_err(|error| trial.failure(&*error))
-}
-
-/// Runs a trial on a new cluster. Its error includes the steps that have led to it.
-fn on_cluster(setup: &Setup, run: fn(&mut TrialCluster, &mut Rng) -> Outcome, rng: &mut Rng) -> Outcome {
-    let mut cluster = TrialCluster::new(setup, rng);
-    run(&mut cluster, rng)
-        .map_err(|error| Class::of(&*error).error(format!("{error} (after: {})", cluster.steps.join("; "))))
+/// Returns the trial's verdict, and the steps that have led to it. A violation includes these steps.
+fn run(trial: &Test<Disaster>, setup: &Setup, final_state: Option<&Process>, rng: &mut Rng) -> (Verdict, Vec<String>) {
+    match trial.body {
+        OnCluster { run, .. } => {
+            let mut cluster = TrialCluster::new(setup, rng);
+            let outcome = run(&mut cluster, rng);
+            let mut roster = Roster::default();
+            cluster.nodes.iter().enumerate().for_each(|(machine, node)| roster.add(node.id, machine));
+            let verdict = outcome.map_err(|error| {
+                let text = format!("{error} (after: {})", cluster.steps.join("; "));
+                trial.failure(&*Class::of(&*error).error(roster.rename(&text)))
+            });
+            (verdict, cluster.steps)
+        }
+        OnFinalState { run, .. } => {
+            let outcome = final_state.map_or(Ok(()), |process| run(process, rng));
+            (outcome.map_err(|error| trial.failure(&*error)), Vec::new())
+        }
+    }
 }
 
 /// In an eighth of the runs, compares a backup of the leader's final state with the reference model, and restores it.

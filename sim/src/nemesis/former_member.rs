@@ -26,6 +26,7 @@ use super::late_frames::LateFrames;
 use super::traffic::send_frame;
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -133,10 +134,11 @@ fn check_former_member(member: usize, process: &Process, last: (LogIndex, Term))
         return Ok(());
     }
     let text = format!(
-        "member {member} has the data of a former cluster up to entry {} of term {}, follows {leader:?} and has reached {}",
+        "{member} has the data of a former cluster up to entry {} of term {}, follows {leader:?} and has reached {}",
         last.0,
         last.1,
-        raft.status().last
+        raft.status().last,
+        member = Name(member)
     );
     Err(Oracle::Recovery.violation(text))
 }

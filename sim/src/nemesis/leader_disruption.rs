@@ -83,9 +83,8 @@ impl LeaderDisruption {
         let other = (leader + 1 + usize::try_from(rng.below(members as u64 - 1)).expect("few members")) % members;
         let variant = rng.below(12);
         let soon = 1 + rng.below(election / 10);
-        env.trace.event(now, Kind::Fault, leader, variant, &[], || {
-            format!("leader {leader} is disrupted, variant {variant}")
-        });
+        env.trace
+            .event(now, Kind::Fault, leader, variant, &[], || format!("is disrupted as the leader, variant {variant}"));
         let cuts = |cuts: &dyn Fn(usize, usize) -> bool| {
             let links = (0..members).flat_map(|from| (0..members).map(move |to| (from, to)));
             let links = links.filter(|&(from, to)| from != to && cuts(from, to));

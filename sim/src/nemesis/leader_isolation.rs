@@ -71,8 +71,7 @@ impl LeaderIsolation {
         self.reconnect_former_leader(env, now);
         env.disturbances.record(now, Disturbed::Crossing(1 << leader), now);
         env.situations.note(Situation::IsolatedLeader);
-        env.trace
-            .event(now, Kind::Fault, leader, 0, &[], || format!("leader {leader} is isolated until the next one is"));
+        env.trace.event(now, Kind::Fault, leader, 0, &[], || "is isolated as the leader, until the next one is".into());
         env.for_each_crossing_link(1 << leader, |network, from, to| network.cut(from, to));
         self.away = Some((leader, now));
         let longest = ISOLATED_ELECTIONS_MAX * env.setup.knobs.election;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use quorate_core::raft::UNKNOWN_INCARNATION;
 use quorate_core::rng::Rng;
 
+use crate::devices::name::names;
 use crate::devices::network::{LinkSelector, Network, Quality};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
@@ -126,7 +127,12 @@ pub(crate) fn slow_down(env: &mut Env, rng: &mut Rng, members: &[usize], delays:
         let machine = &mut env.machines[*member];
         (machine.sync_delay, machine.apply_delay) = (sync, apply);
     }
-    format!("members {members:?} need {} ms more to sync, and {} ms to apply", sync / MILLI, apply / MILLI)
+    format!(
+        "{} need {} ms more to sync, and {} ms to apply",
+        names(members.iter().copied()),
+        sync / MILLI,
+        apply / MILLI
+    )
 }
 
 fn note_impairment(env: &mut Env, now: Nanos, member: usize, text: &str) {

@@ -4,6 +4,7 @@ use quorate_member::driver::Frame;
 
 use super::effects::observe_frame;
 use super::late_frames::LateFrames;
+use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -31,7 +32,7 @@ pub(crate) fn send_frame(
     let logs = env.trace.has_log();
     let text = if logs { describe(&bytes) } else { String::new() };
     env.trace.event(now, Kind::Network, from, arrives.unwrap_or(0), &bytes, || {
-        format!("-> {to} {} {text}", if arrives.is_some() { "sent" } else { "lost" })
+        format!("-> {to} {} {text}", if arrives.is_some() { "sent" } else { "lost" }, to = Name(to))
     });
     env.recorder.note_frame(now, || TimelineEvent::Frame { from, to, arrives, text: describe(&bytes) });
     let epoch = env.machines[from].epoch;
@@ -63,7 +64,7 @@ fn carry(env: &mut Env, frame: FrameInFlight) {
 #[cfg(madsim)]
 pub(crate) fn observe_dropped(env: &mut Env, now: Nanos, link: (usize, usize), at: Nanos) {
     observe_frame(env, now, link, crate::devices::network::Lane::Frames.into(), Default::default());
-    env.trace.event(now, Kind::Network, link.0, at, &[], || format!("-> {} lost in madsim's network", link.1));
+    env.trace.event(now, Kind::Network, link.0, at, &[], || format!("-> {} lost in madsim's network", Name(link.1)));
     let Some(timeline) = env.recorder.timeline.as_mut().filter(|it| it.with_frames) else { return };
     // The search is limited, because a duplicate is not on the timeline.
     for sent in timeline.events.iter_mut().rev().take(10_000) {

@@ -92,7 +92,7 @@ impl Nemesis {
             _ => return Ok(self.inject(env, oracles, now, fault)),
         }
         env.totals.faults += 1;
-        env.trace.event(now, Kind::Fault, 0, until, &[], || fault.to_string());
+        env.trace.event(now, Kind::Cluster, 0, until, &[], || fault.to_string());
         env.recorder.note(now, || TimelineEvent::Fault { text: fault.to_string(), members, until });
         Ok(true)
     }

@@ -18,6 +18,7 @@ use self::policy::PolicyOracle;
 use super::reference::Reference;
 use super::{Oracle, Oracles, Verdict, Violation};
 use crate::devices::bucket::Objects;
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::archive::{Archive, StorageRequest};
@@ -175,7 +176,7 @@ impl ArchiveOracle {
             let had_head = history.has_head_since.is_some_and(|since| since < request.listed_heads_at);
             let has_witness = history.witness.is_some_and(|boot| request.boots.contains(&boot));
             let must_continue = had_head && (has_witness || request.knows_timeline);
-            require!(!must_continue || !is_consistent, "member {} leaves its timeline for {timeline}", request.member);
+            require!(!must_continue || !is_consistent, "{} leaves its timeline for {timeline}", Name(request.member));
         }
         let Action::Put(_, object) = &request.action else {
             return self.check_deletion(archive, timeline, name, request);
@@ -225,9 +226,17 @@ impl ArchiveOracle {
 /// Checks one turn of an archiver. A member that has detected its divergence must not use the storage, because it could
 /// replace correct bases by wrong ones.
 pub(crate) fn check_turn(member: usize, status: &MemberStatus, sent: &[Request], report: Option<&Report>) -> Checked {
-    require!(!status.is_diverged || (sent.is_empty() && report.is_none()), "member {member} archives a diverged state");
+    require!(
+        !status.is_diverged || (sent.is_empty() && report.is_none()),
+        "{member} archives a diverged state",
+        member = Name(member)
+    );
     let has_wrong_age = report.is_some_and(|report| report.is_current && !report.age.is_zero());
-    suspect_unless!(!has_wrong_age, "member {member} reports a current archive with an age: {report:?}");
+    suspect_unless!(
+        !has_wrong_age,
+        "{member} reports a current archive with an age: {report:?}",
+        member = Name(member)
+    );
     Ok(())
 }
 

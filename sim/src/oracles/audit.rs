@@ -25,6 +25,7 @@ use window::Window;
 
 use super::reference::{Reference, Session};
 use super::{Class, Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 use crate::env::member::{WatchDecision, WatchDelivery};
 pub use crate::env::totals::AuditCounters as Counters;
@@ -101,7 +102,8 @@ pub fn check_delivery(reference: &Reference, member: usize, delivery: &WatchDeli
     let monitor = reference.monitor(*applied);
     match keys.iter().find(|key| monitor.authorize(user, Access::Read(&KeyRange::Key((*key).clone()))).is_err()) {
         Some(key) => Err(Oracle::Audit.violation(format!(
-            "member {member} sent an event of {key:?} to {token:?}, which has lost its access by entry {applied}"
+            "{member} sent an event of {key:?} to {token:?}, which has lost its access by entry {applied}",
+            member = Name(member)
         ))),
         None => Ok(()),
     }
@@ -231,13 +233,12 @@ impl Audit {
         verdict.and_then(|()| self.check_space(&window, answer)).map_err(|what| {
             let Arrival { committed, applied: local, .. } = arrival;
             let text = format!(
-                "member {member} answered {} to {:?} of {:?}: {what}\n  when it arrived, {committed} was committed and \
+                "{member} gave a wrong answer: {what}\n  it answered {} to {:?} of {:?}\n  when that arrived, {committed} was committed and \
                  {local} applied there; when it was answered, {applied}",
                 answer.as_ref().map_or_else(|status| status.message.clone(), |_| "with success".into()),
                 call.request,
-                call.token.as_ref().map(|token| window.reference.session(token).map(|session| &session.user)),
-            );
-            Oracle::Audit.violation(text).with_class(class)
+                call.token.as_ref().map(|token| window.reference.session(token).map(|session| &session.user)), member = Name(member));
+            if what == window::STALE { Oracle::Reads.violation(text) } else { Oracle::Audit.violation(text).with_class(class) }
         })?;
         self.count(reference, &call, applied, answer);
         Ok(())
@@ -269,8 +270,10 @@ impl Audit {
             return Ok(());
         }
         let user = session.flatten().map(|session| &session.user);
-        let text =
-            format!("member {member} answered {refused:?} to a watch of {user:?} on {range:?}: expected {expected:?}");
+        let text = format!(
+            "{member} answered {refused:?} to a watch of {user:?} on {range:?}: expected {expected:?}",
+            member = Name(member)
+        );
         Err(Oracle::Audit.violation(text))
     }
 
@@ -297,7 +300,7 @@ impl Audit {
         if hash == reply.hash {
             Ok(())
         } else {
-            Err(format!("its hash is {:08x}, member {first}'s was {hash:08x}", reply.hash))
+            Err(format!("its hash is {:08x}, {first}'s was {hash:08x}", reply.hash, first = Name(first)))
         }
     }
 

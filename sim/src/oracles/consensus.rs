@@ -22,6 +22,7 @@ use quorate_core::{LogIndex, NodeId, Term};
 use super::sequence::Sequence;
 use super::{Oracle, Verdict};
 use crate::devices::disk::DurableLog;
+use crate::devices::name::Name;
 use crate::devices::trace::Digest;
 
 /// The leaders, committed entries and state hashes observed so far.
@@ -99,7 +100,12 @@ impl Consensus {
         if leader == id {
             return Ok(());
         }
-        Err(Oracle::Leader.violation(format!("members {first} and {member} both lead term {}", status.term)))
+        Err(Oracle::Leader.violation(format!(
+            "{first} and {member} both lead term {}",
+            status.term,
+            first = Name(first),
+            member = Name(member)
+        )))
     }
 
     /// Checks the state of a member that starts with all entries up to `applied`.
@@ -130,7 +136,8 @@ impl Consensus {
         for entry in entries {
             let expected = self.next.entry(member).or_insert(LogIndex(1));
             if entry.index != *expected {
-                let text = format!("member {member} applies index {}, expected {expected}", entry.index);
+                let text =
+                    format!("{member} applies index {}, expected {expected}", entry.index, member = Name(member));
                 return Err(Oracle::Apply.violation(text));
             }
             *expected = entry.index.next();
@@ -139,8 +146,12 @@ impl Consensus {
                 Some(known) => {
                     if (known.term, known.digest) != (entry.term, digest) {
                         let text = format!(
-                            "index {}: member {} committed an entry of term {}, member {member} another of term {}",
-                            entry.index, known.member, known.term, entry.term
+                            "index {}: {} committed an entry of term {}, {member} another of term {}",
+                            entry.index,
+                            Name(known.member),
+                            known.term,
+                            entry.term,
+                            member = Name(member)
                         );
                         return Err(Oracle::Committed.violation(text));
                     }
@@ -149,12 +160,15 @@ impl Consensus {
                     self.committed.push(Committed { term: entry.term, digest, member, known_in: term });
                 }
                 None if self.committed.is_pruned(entry.index.0) => {
-                    let text =
-                        format!("member {member} committed {} again, which no member can still have", entry.index);
+                    let text = format!(
+                        "{member} committed {} again, which no member can still have",
+                        entry.index,
+                        member = Name(member)
+                    );
                     return Err(Oracle::Committed.violation(text));
                 }
                 None => {
-                    let text = format!("member {member} committed {} after a gap", entry.index);
+                    let text = format!("{member} committed {} after a gap", entry.index, member = Name(member));
                     return Err(Oracle::Committed.violation(text));
                 }
             }
@@ -179,9 +193,12 @@ impl Consensus {
                 let is_complete = index <= raft.log_start() || held == Some(known.term);
                 if !is_complete {
                     let text = format!(
-                        "member {member} leads term {term} with {held:?} at index {index}, where an entry of term {} was \
-                         committed by member {} in term {}",
-                        known.term, known.member, known.known_in
+                        "{member} leads term {term} with {held:?} at index {index}, where an entry of term {} was \
+                         committed by {} in term {}",
+                        known.term,
+                        Name(known.member),
+                        known.known_in,
+                        member = Name(member)
                     );
                     return Err(Oracle::Completeness.violation(text));
                 }
@@ -190,8 +207,11 @@ impl Consensus {
         if commit > std::mem::replace(&mut leading.commit, commit)
             && let Some(entry) = raft.entry(commit).filter(|entry| entry.term != term)
         {
-            let text =
-                format!("in term {term} member {member} commits up to {commit}, an entry of term {}", entry.term);
+            let text = format!(
+                "in term {term} {member} commits up to {commit}, an entry of term {}",
+                entry.term,
+                member = Name(member)
+            );
             return Err(Oracle::Committed.violation(text));
         }
         for now in raft.match_indexes() {
@@ -201,8 +221,10 @@ impl Consensus {
             let is_continued = |it: &MatchIndex| (it.incarnation, it.resets) == (incarnation, now.resets);
             let before = leading.matched.insert(follower, now).filter(is_continued);
             if let Some(before) = before.map(|before| before.index).filter(|before| index < *before) {
-                let text =
-                    format!("in term {term} member {member} lowered {follower}'s match index from {before} to {index}");
+                let text = format!(
+                    "in term {term} {member} lowered {follower:?}'s match index from {before} to {index}",
+                    member = Name(member)
+                );
                 return Err(Oracle::Matched.violation(text));
             }
             let running = all.iter().flatten().find(|(raft, _)| raft.identity().member == follower);
@@ -211,9 +233,10 @@ impl Consensus {
             let entry_term = raft.term_at(index).filter(|_| index > raft.log_start());
             if is_comparable && !log.holds(index, entry_term) {
                 let text = format!(
-                    "in term {term} member {member} has match index {index} for {follower}, whose disk has {} entries and \
+                    "in term {term} {member} has match index {index} for {follower:?}, whose disk has {} entries and \
                      no entry of term {entry_term:?} at that index",
-                    log.last()
+                    log.last(),
+                    member = Name(member)
                 );
                 return Err(Oracle::Matched.violation(text));
             }
@@ -239,7 +262,7 @@ impl Consensus {
     pub fn check_snapshot_install(&mut self, member: usize, index: LogIndex) -> Verdict {
         let next = self.next.entry(member).or_insert(LogIndex(1));
         if index.next() < *next {
-            let text = format!("member {member} went back from {next} to a snapshot of {index}");
+            let text = format!("{member} went back from {next} to a snapshot of {index}", member = Name(member));
             return Err(Oracle::Apply.violation(text));
         }
         *next = index.next();
@@ -256,15 +279,19 @@ impl Consensus {
 
     fn check_state(&mut self, member: usize, index: LogIndex, hash: u64) -> Verdict {
         if index > self.last_committed() {
-            let text = format!("member {member} has the state after {index}, which was never committed");
+            let text =
+                format!("{member} has the state after {index}, which was never committed", member = Name(member));
             return Err(Oracle::Committed.violation(text));
         }
         let (other, first) = *self.states.entry(index).or_insert((hash, member));
         if other == hash {
             return Ok(());
         }
-        let text =
-            format!("after index {index} member {first} has state {other:016x}, member {member} has {hash:016x}");
+        let text = format!(
+            "after index {index} {first} has state {other:016x}, {member} has {hash:016x}",
+            first = Name(first),
+            member = Name(member)
+        );
         Err(Oracle::State.violation(text))
     }
 }
@@ -287,7 +314,10 @@ pub fn check_durable(member: usize, raft: &Raft, log: &DurableLog) -> Verdict {
     if log.holds(index, term) {
         return Ok(());
     }
-    let text = format!("member {member} considers entry {index} of term {term:?} durable, but it is not on disk");
+    let text = format!(
+        "{member} considers entry {index} of term {term:?} durable, but it is not on disk",
+        member = Name(member)
+    );
     Err(Oracle::Durable.violation(text))
 }
 

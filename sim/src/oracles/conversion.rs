@@ -15,6 +15,7 @@ use quorate_core::{FeatureLevel, Instant, Term};
 
 use super::disk_space::Room;
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::plan::swarm::MACHINES_MAX;
@@ -92,6 +93,6 @@ impl Conversions {
         } else {
             return Ok(());
         };
-        Err(Oracle::Space.suspicion(format!("member {member} {broken}: {usage:?}")))
+        Err(Oracle::Space.suspicion(format!("{member} {broken}: {usage:?}", member = Name(member))))
     }
 }

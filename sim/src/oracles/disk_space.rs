@@ -29,6 +29,7 @@ use quorate_member::applier::Published;
 
 use super::{Oracle, Verdict};
 use crate::devices::backend::SimSnapshot;
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 use crate::devices::volume::MIB;
 use crate::env::Env;
@@ -176,7 +177,7 @@ impl DiskSpace {
             }
             _ => return Ok(()),
         };
-        Err(Oracle::Space.suspicion(format!("member {member} {broken}: {usage:?}, {status:?}")))
+        Err(Oracle::Space.suspicion(format!("{member} {broken}: {usage:?}, {status:?}", member = Name(member))))
     }
 
     /// Notes the leader's voters, and whether the cluster is calm.
@@ -248,13 +249,18 @@ pub(crate) fn check_backup_limit(member: usize, usage: DiskUsage, kept_bytes: u6
         false if is_harmful => "continues",
         _ => return Ok(()),
     };
-    Err(Oracle::Space.suspicion(format!("member {member} {verb} a backup that keeps {kept_bytes} bytes: {usage:?}")))
+    Err(Oracle::Space
+        .suspicion(format!("{member} {verb} a backup that keeps {kept_bytes} bytes: {usage:?}", member = Name(member))))
 }
 
 /// Checks that `file`, which a client has received from `member`, restores `state`.
 pub(crate) fn check_backup(member: usize, state: &Published<SimSnapshot>, file: Bytes) -> Verdict {
     compare_restored(state, file).map_err(|error| {
-        Oracle::Space.violation(format!("the backup of member {member} at {} is wrong: {error}", state.applied))
+        Oracle::Space.violation(format!(
+            "the backup of {member} at {} is wrong: {error}",
+            state.applied,
+            member = Name(member)
+        ))
     })
 }
 

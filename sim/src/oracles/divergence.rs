@@ -13,6 +13,7 @@ use quorate_core::store::io::Applied;
 use super::catch_up::CatchUps;
 use super::consensus::Consensus;
 use super::{Oracle, Oracles, Verdict};
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
@@ -156,7 +157,8 @@ pub(crate) fn check_divergence(env: &mut Env, now: Nanos, member: usize, actions
     let damage = env.machines[member].damage;
     if let Some((index, ours, theirs)) = actions.diverged.take() {
         if damage.diverged_since.is_none_or(|since| index < since) {
-            let text = format!("member {member} has {ours:016x} after {index}, the majority {theirs:016x}");
+            let text =
+                format!("{member} has {ours:016x} after {index}, the majority {theirs:016x}", member = Name(member));
             return Err(Oracle::State.violation(text));
         }
         env.trace.event(now, Kind::Member, member, index.0, &[], || {
@@ -215,7 +217,8 @@ pub(crate) fn check_divergence_detected(
             env.events.push(deadline, queue::NEMESIS, Event::DivergenceDeadline { member, epoch, since });
             return Ok(());
         }
-        let text = format!("member {member} has not detected its divergence since time {} ms", since / MILLI);
+        let text =
+            format!("{member} has not detected its divergence since time {} ms", since / MILLI, member = Name(member));
         return Err(Oracle::Exclusion.suspicion(text));
     }
     let has_found_out = machine.epoch != epoch || machine.damage.detected_at.is_some();
@@ -227,14 +230,13 @@ pub(crate) fn check_divergence_detected(
 pub(crate) fn check_answer_allowed(env: &Env, now: Nanos, member: usize, is_answer: bool) -> Verdict {
     let machine = &env.machines[member];
     if is_answer && env.is_state_lost(member) {
-        return Err(Oracle::Exclusion.violation(format!("member {member} answers without a state")));
+        return Err(Oracle::Exclusion.violation(format!("{member} answers without a state", member = Name(member))));
     }
     // An answer that was ready before the detection may still be sent a moment later, or after a pause of the process.
     let since = machine.damage.detected_at.map(|since| since.max(machine.resumed_at) + 100 * MILLI);
     if is_answer && machine.damage.diverged_since.is_some() && since.is_some_and(|since| now > since) {
-        return Err(
-            Oracle::Exclusion.violation(format!("member {member} answers although it has detected its divergence"))
-        );
+        return Err(Oracle::Exclusion
+            .violation(format!("{member} answers although it has detected its divergence", member = Name(member))));
     }
     Ok(())
 }

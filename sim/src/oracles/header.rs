@@ -27,5 +27,5 @@ pub fn check(id: NodeId, term: Term, answer: &Bytes) -> Verdict {
     if answer.is_empty() || named == Some((CLUSTER.0, id.0, term.0)) {
         return Ok(());
     }
-    Err(Oracle::Header.violation(format!("member {id} at term {term} answers with the wrong header {header:?}")))
+    Err(Oracle::Header.violation(format!("{id:?} at term {term} answers with the wrong header {header:?}")))
 }

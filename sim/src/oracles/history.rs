@@ -11,6 +11,7 @@ use quorate_member::applier;
 
 use super::lock::Locks;
 use super::{Oracle, Verdict, Violation, validation};
+use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
@@ -143,7 +144,7 @@ impl ClientHistory {
         if revision <= self.recorded_revision {
             return Ok(());
         }
-        let fail = |text: String| Err(Oracle::History.violation(format!("member {member} {text}")));
+        let fail = |text: String| Err(Oracle::History.violation(format!("{member} {text}", member = Name(member))));
         changes.retain(|change| change.revision > self.recorded_revision);
         if changes.len() as i64 != revision.0 - self.recorded_revision.0 {
             return fail(format!(

@@ -10,6 +10,7 @@ use quorate_core::raft::{Role, Status};
 use quorate_core::{LogIndex, NodeId, Term};
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 
 /// Tracks when each member last heard from each peer, and when it became leader.
@@ -83,8 +84,11 @@ impl Leadership {
         if has_quorum {
             return Ok(());
         }
-        let text =
-            format!("member {member} leads term {} at {now}, but has not heard from a quorum since {since}", leads.0);
+        let text = format!(
+            "{member} leads term {} at {now}, but has not heard from a quorum since {since}",
+            leads.0,
+            member = Name(member)
+        );
         Err(Oracle::Leadership.suspicion(text))
     }
 }

@@ -17,6 +17,7 @@ use quorate_core::operation::{Operation, Proposal};
 use quorate_core::{FeatureLevel, LogIndex, NodeId};
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 
 /// The feature level according to the log, and the levels that members support.
 #[derive(Debug)]
@@ -146,7 +147,10 @@ impl Level {
         if level == expected {
             return Ok(());
         }
-        let text = format!("member {member} has feature level {level} after {index}, but the log implies {expected}");
+        let text = format!(
+            "{member} has feature level {level} after {index}, but the log implies {expected}",
+            member = Name(member)
+        );
         Err(Oracle::Level.violation(text))
     }
 }

@@ -7,6 +7,7 @@ use quorate_member::lifecycle::Phase;
 
 use super::restart::is_listed;
 use super::{Oracle, Oracles, Verdict, Violation};
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos};
 use crate::env::Env;
 use crate::env::machine::Machine;
@@ -61,9 +62,11 @@ impl Oracles {
         let status = |machine: &Machine| {
             machine.process.as_ref().map_or("down".into(), |p| format!("{:?}", p.replica().raft().status()))
         };
-        let members: Vec<String> = env.machines.iter().map(status).collect();
+        let line = |(member, machine)| format!("{}: {}", Name(member), status(machine));
+        let members: Vec<String> = env.machines.iter().enumerate().map(line).collect();
+        let place = target.map_or(String::new(), |member| format!(" on {}", Name(member)));
         let text = format!(
-            "no progress on member {target:?} within {} ms after {since}:\n  {}{unfinished}",
+            "no progress{place} within {} ms after {since}:\n  {}{unfinished}",
             env.stall_timeout / MILLI,
             members.join("\n  ")
         );
@@ -100,7 +103,10 @@ impl Oracles {
             process.is_none_or(|process| process.published().applied.0 + 100 < commit.0 || !is_normal(process))
         });
         if let Some(machine) = behind {
-            return Some(format!("the member on machine {machine} is not admitted, or behind commit index {commit}"));
+            return Some(format!(
+                "{machine} is not admitted, or behind commit index {commit}",
+                machine = Name(machine)
+            ));
         }
         // A removed member must have learned of its removal, if it knows any remaining member.
         let unaware = env.members().into_iter().find(|machine| {
@@ -117,7 +123,7 @@ impl Oracles {
             let can_ask = |other: &NodeId| records.contains_key(other) && (has_url(other) || is_configured(other));
             self.membership.is_removed(id) && known.keys().any(can_ask)
         });
-        unaware.map(|machine| format!("the member on machine {machine} was removed and still runs"))
+        unaware.map(|machine| format!("{machine} was removed and still runs", machine = Name(machine)))
     }
 
     /// Describes a member whose state is still damaged, or an exclusion that has not finished. Removed members do not
@@ -125,15 +131,15 @@ impl Oracles {
     pub(crate) fn unfinished_exclusion(&self, env: &Env) -> Option<String> {
         let is_member = |member: &usize| env.machines[*member].id.is_some_and(|id| !self.membership.is_removed(id));
         if let Some(member) = (0..env.machines.len()).find(|member| env.is_diverged(*member) && is_member(member)) {
-            return Some(format!("the state of member {member} has diverged"));
+            return Some(format!("the state of {member} has diverged", member = Name(member)));
         }
         let is_rotten = |member: &usize| env.machines[*member].damage.has_bit_rot && is_member(member);
         if let Some(member) = (0..env.machines.len()).find(is_rotten) {
-            return Some(format!("the stored state of member {member} has bit rot"));
+            return Some(format!("the stored state of {member} has bit rot", member = Name(member)));
         }
         let is_lost = |member: &usize| env.machines[*member].damage.lost_log_start.is_some() && is_member(member);
         if let Some(member) = (0..env.machines.len()).find(is_lost) {
-            return Some(format!("member {member} has lost its state"));
+            return Some(format!("{member} has lost its state", member = Name(member)));
         }
         let leader = env.machines[env.leader()?].process.as_ref()?;
         // A majority was always correct, so every exclusion or CORRUPT alarm must be cleared eventually.
@@ -149,7 +155,7 @@ impl Oracles {
         processes().find_map(|process| {
             let own = process.own_record();
             if process.gate().phase() != Phase::Serving {
-                return Some(format!("member {} is {:?}", own.id, process.gate().phase()));
+                return Some(format!("{:?} is {:?}", own.id, process.gate().phase()));
             }
             let mut records = processes().filter_map(|other| other.published().view.members().get(own.id));
             let outdated = records.find(|record| !is_listed(own, Some(record)))?;

@@ -10,6 +10,7 @@ use quorate_member::boot::BootResult;
 
 use super::catch_up::CatchUps;
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
@@ -63,7 +64,11 @@ impl StatelessLeader {
         if now < since.max(catch_ups.latest_step()) + transfer_time_max(env) {
             return Ok(());
         }
-        let text = format!("no leader has had a state since time {} ms; member {member} leads now", since / MILLI);
+        let text = format!(
+            "no leader has had a state since time {} ms; {member} leads now",
+            since / MILLI,
+            member = Name(member)
+        );
         Err(Oracle::Exclusion.suspicion(text))
     }
 }
@@ -87,13 +92,14 @@ pub(crate) fn check_started_state(env: &mut Env, now: Nanos, member: usize, proc
     }
     if damage.lost_log_start.is_none() {
         let cause = process.load_error.as_deref().unwrap_or("the log does not continue it");
-        return Err(Oracle::Recovery.violation(format!("member {member} believes that its state is lost: {cause}")));
+        return Err(Oracle::Recovery
+            .violation(format!("{member} believes that its state is lost: {cause}", member = Name(member))));
     }
     if process.boot_result != BootResult::Opened
         || raft.status().recovery_state != RecoveryState::Normal
         || raft.log_start() == LogIndex(0)
     {
-        let text = format!("member {member} waits without a state, although its log does not count");
+        let text = format!("{member} waits without a state, although its log does not count", member = Name(member));
         return Err(Oracle::Recovery.suspicion(text));
     }
     env.totals.stateless_starts += 1;
@@ -127,8 +133,10 @@ pub(crate) fn check_single_exclusion(member: usize, alarms: impl Iterator<Item =
     excluded.dedup();
     match excluded.len() {
         0 | 1 => Ok(()),
-        _ => Err(Oracle::Exclusion
-            .violation(format!("member {member} has applied alarms that exclude {excluded:?} at once"))),
+        _ => Err(Oracle::Exclusion.violation(format!(
+            "{member} has applied alarms that exclude {excluded:?} at once",
+            member = Name(member)
+        ))),
     }
 }
 

@@ -25,6 +25,7 @@ use quorate_core::{Incarnation, LogIndex, NodeId, Term};
 
 use super::{Oracle, Verdict};
 use crate::devices::disk::DurableLog;
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 use crate::plan::swarm::Churn;
 
@@ -278,8 +279,9 @@ impl Membership {
         if durable.0 * 10 >= commit.0 * 9 {
             return Ok(());
         }
-        let text =
-            format!("learner {id} was promoted with {durable} in its log, when all voters had committed {commit}");
+        let text = format!(
+            "the learner {id:?} was promoted with {durable} in its log, when all voters had committed {commit}"
+        );
         Err(Oracle::Membership.suspicion(text))
     }
 
@@ -302,12 +304,12 @@ impl Membership {
             None => self.committed_at(index) == Some(config),
         };
         if index > raft.log_start() && !is_logged {
-            let text = format!("{id} follows {config} of index {index}, which is not in its log");
+            let text = format!("{id:?} follows {config} of index {index}, which is not in its log");
             return Err(Oracle::Membership.violation(text));
         }
         let start = raft.log_start();
         if let Some(expected) = self.committed_at(start).filter(|committed| index <= start && *committed != config) {
-            let text = format!("{id} follows {config} after the snapshot of {start}, where {expected} is committed");
+            let text = format!("{id:?} follows {config} after the snapshot of {start}, where {expected} is committed");
             return Err(Oracle::Membership.violation(text));
         }
         if status.role != Role::Leader {
@@ -335,7 +337,7 @@ impl Membership {
             let copies = self.durable_copies(voters, status.commit, status.term);
             let is_quorum = copies > voters.len() / 2;
             if !is_quorum {
-                let text = format!("{id} committed {} with {copies} copies, in term {} of {config}", now.1, now.0);
+                let text = format!("{id:?} committed {} with {copies} copies, in term {} of {config}", now.1, now.0);
                 return Err(Oracle::Quorum.violation(text));
             }
         }
@@ -348,7 +350,8 @@ impl Membership {
     /// Another configuration is committed there.
     pub fn check_log_start(&self, machine: usize, start: LogIndex, config: &Configuration) -> Verdict {
         let Some(expected) = self.committed_at(start).filter(|committed| *committed != config) else { return Ok(()) };
-        let text = format!("the log on machine {machine} starts after {start} with {config}, not {expected}");
+        let text =
+            format!("the log of {machine} starts after {start} with {config}, not {expected}", machine = Name(machine));
         Err(Oracle::Membership.violation(text))
     }
 
@@ -367,7 +370,7 @@ impl Membership {
         if applied.chain(self.admitted.iter().copied()).any(|named| named == (member, incarnation)) {
             return Ok(());
         }
-        Err(Oracle::Membership.violation(format!("{member} counts again before its readmission is committed")))
+        Err(Oracle::Membership.violation(format!("{member:?} counts again before its readmission is committed")))
     }
 
     /// A configuration is in a member's log.
@@ -392,7 +395,7 @@ impl Membership {
         let is_voter = config.voters.contains_key(&id) || config.outgoing.contains_key(&id);
         let is_learner = config.learners.contains_key(&id) && !is_voter;
         if is_learner {
-            let text = format!("{id} is {:?} in term {}, and is a learner in {config}", status.role, status.term);
+            let text = format!("{id:?} is {:?} in term {}, and is a learner in {config}", status.role, status.term);
             return Err(Oracle::Membership.violation(text));
         }
         if !self.removed.contains(&id) || status.role == Role::Leader {
@@ -404,7 +407,7 @@ impl Membership {
             return Ok(());
         }
         let text = format!(
-            "{id} was removed long ago, but began term {}: {votes_max} of {config} may vote for it",
+            "{id:?} was removed long ago, but began term {}: {votes_max} of {config} may vote for it",
             status.term
         );
         Err(Oracle::Membership.suspicion(text))
@@ -426,7 +429,7 @@ impl Membership {
     pub fn check_removed(&self, id: NodeId, what: &str) -> Verdict {
         match self.removed.contains(&id) {
             true => Ok(()),
-            false => Err(Oracle::Membership.violation(format!("{id} {what}, but was not removed"))),
+            false => Err(Oracle::Membership.violation(format!("{id:?} {what}, but was not removed"))),
         }
     }
 
@@ -450,7 +453,7 @@ impl Membership {
         }
         let published: Vec<_> = members.iter().collect();
         let text =
-            format!("the member on machine {machine} has {published:?} at {applied}, {expected:?} since {index}");
+            format!("{machine} has {published:?} at {applied}, {expected:?} since {index}", machine = Name(machine));
         Err(Oracle::Membership.violation(text))
     }
 

@@ -6,10 +6,11 @@ use quorate_core::entry::{Entry, Payload};
 use quorate_core::raft::{Raft, Role};
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::env::member::Process;
 
 fn leak(member: usize, what: &str) -> Verdict {
-    Err(Oracle::Memory.suspicion(format!("member {member} keeps {what}")))
+    Err(Oracle::Memory.suspicion(format!("{member} keeps {what}", member = Name(member))))
 }
 
 /// Checks the pending reads of a process on which a request has just timed out. The process has never led, so it holds
@@ -57,7 +58,9 @@ pub(crate) fn check_log(member: usize, raft: &Raft, applied: LogIndex) -> Verdic
 /// It exceeds the budget, keeps a charge for nothing, queues events without a charge, lets a call wait without end, or
 /// refuses a call that it could serve.
 pub fn check_budget(member: usize, process: &Process) -> Verdict {
-    process.budget_violation().map_or(Ok(()), |what| Err(Oracle::Memory.suspicion(format!("member {member} {what}"))))
+    process
+        .budget_violation()
+        .map_or(Ok(()), |what| Err(Oracle::Memory.suspicion(format!("{member} {what}", member = Name(member)))))
 }
 
 /// Checks the number of row versions that an idle applier keeps open.

@@ -77,8 +77,8 @@ oracles! {
     Leadership = "leadership" in ["oracles/leadership.rs"],
     /// The answer to a request to transfer leadership is true.
     Transfer = "transfer" in ["oracles/transfer.rs"],
-    /// A linearizable read is confirmed only by messages that a majority sent after the read arrived.
-    Reads = "reads" in ["oracles/reads.rs"],
+    /// A linearizable read is never stale. It is confirmed only by messages that a majority sent after the read arrived.
+    Reads = "reads" in ["oracles/audit.rs", "oracles/reads.rs"],
     /// Records and configurations follow from the log; removed members have no influence.
     Membership = "membership" in ["actors/admins.rs", "migration/oracles/switch.rs", "oracles/membership.rs"],
     /// The feature level only rises, only in a new cluster or on request, and only to a level that all members support.

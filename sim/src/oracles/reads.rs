@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 pub use crate::env::event::VectorClock;
 use crate::env::member::CallId;
@@ -60,7 +61,8 @@ impl Reads {
             return Ok(());
         }
         let text = format!(
-            "member {member} confirms {call:?}, but has heard from only {heard} of {all} members since it arrived"
+            "{member} confirms {call:?}, but has heard from only {heard} of {all} members since it arrived",
+            member = Name(member)
         );
         Err(Oracle::Reads.violation(text))
     }

@@ -30,6 +30,7 @@ use super::sequence::Sequence;
 use super::v2::{self, V2};
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
+use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 
 mod etcd;
@@ -525,7 +526,8 @@ impl Reference {
     /// The results differ from the reference.
     pub fn check_applied(&mut self, member: usize, applied: &Applied) -> Verdict {
         let at = applied.index;
-        let fail = |what: String| Err(Oracle::Reference.violation(format!("member {member} at {at}: {what}")));
+        let fail =
+            |what: String| Err(Oracle::Reference.violation(format!("{member} at {at}: {what}", member = Name(member))));
         let &State { revision, compacted, .. } = self.state(at);
         let alarms = self.alarms_at(at);
         if (applied.revision, applied.compacted) != (revision, compacted) {
@@ -555,7 +557,8 @@ impl Reference {
     /// # Errors
     /// It differs from the reference, or from the state that another member has published.
     pub fn check_published(&mut self, member: usize, at: LogIndex, view: &View) -> Verdict {
-        let fail = |what: String| Err(Oracle::Reference.violation(format!("member {member} at {at}: {what}")));
+        let fail =
+            |what: String| Err(Oracle::Reference.violation(format!("{member} at {at}: {what}", member = Name(member))));
         let &State { revision, compacted, .. } = self.state(at);
         let alarms = self.alarms_at(at);
         if (view.revision(), view.compacted()) != (revision, compacted) {
@@ -579,7 +582,7 @@ impl Reference {
         let bytes = view.logical_bytes();
         let (first, by) = *self.bytes.entry(at).or_insert((bytes, member));
         if bytes != first {
-            return fail(format!("counts {bytes} logical bytes, member {by} counted {first}"));
+            return fail(format!("counts {bytes} logical bytes, {by} counted {first}", by = Name(by)));
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use quorate_core::rows::Rows;
 use quorate_core::store::Store;
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 
 /// Loads a store with this many [staging bytes](Parallel::staging_bytes).
 struct Staging(usize);
@@ -27,7 +28,7 @@ impl Parallel for Staging {
 /// The rows cannot be loaded, or give a different state. Keys are not compared, because client reads check them
 /// constantly.
 pub fn check(member: usize, store: &Store, rows: &(dyn Rows + Sync)) -> Verdict {
-    let fail = |text: String| Err(Oracle::Reload.violation(format!("member {member} {text}")));
+    let fail = |text: String| Err(Oracle::Reload.violation(format!("{member} {text}", member = Name(member))));
     let state = |store: &Store| {
         let view = store.view();
         let (alarms, revisions) = (view.alarms().collect::<Vec<_>>(), (view.revision(), view.compacted()));

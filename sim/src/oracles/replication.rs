@@ -12,6 +12,7 @@ use quorate_core::replica::SnapshotId;
 use quorate_core::{LogIndex, NodeId, Term};
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 
 /// A leader must send missing entries to a follower that has answered heartbeats for this long. The limit allows for
@@ -100,10 +101,11 @@ impl Replication {
             return Ok(());
         }
         let text = format!(
-            "member {leader} has {} entries in term {}, and for {} ms has sent nothing to {from}, which reports only {received}",
+            "{leader} has {} entries in term {}, and for {} ms has sent nothing to {from:?}, which reports only {received}",
             status.last,
             status.term,
-            follower.neglected / MILLI
+            follower.neglected / MILLI,
+            leader = Name(leader)
         );
         Err(Oracle::Replication.suspicion(text))
     }
@@ -119,8 +121,10 @@ impl Replication {
             let acknowledged = follower.map_or(LogIndex(0), |follower| follower.acknowledged);
             if matched.index > acknowledged {
                 let text = format!(
-                    "member {leader} has match index {} for {}, which has acknowledged {acknowledged} in term {term}",
-                    matched.index, matched.member
+                    "{leader} has match index {} for {:?}, which has acknowledged {acknowledged} in term {term}",
+                    matched.index,
+                    matched.member,
+                    leader = Name(leader)
                 );
                 return Err(Oracle::Replication.violation(text));
             }

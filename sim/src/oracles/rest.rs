@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use quorate_core::rest::{Leftovers, Rest as _};
 
 use super::{Oracle, Violation};
+use crate::devices::name::Name;
 use crate::env::Env;
 
 /// For each machine, the fields that have not been clear since the first check.
@@ -32,7 +33,8 @@ impl Rest {
             let kept = self.0.entry(member).or_insert_with(|| found.clone());
             kept.retain(|field| found.contains(field));
             if is_due(member) && !kept.is_empty() {
-                return Err(Oracle::Rest.suspicion(format!("member {member} is idle, but never clears {kept:?}")));
+                return Err(Oracle::Rest
+                    .suspicion(format!("{member} is idle, but never clears {kept:?}", member = Name(member))));
             }
             is_at_rest &= kept.is_empty();
         }

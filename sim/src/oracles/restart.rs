@@ -83,8 +83,7 @@ impl Restarts {
     pub fn check_served(&mut self, member: NodeId, applied: LogIndex) -> Verdict {
         let newest = self.served.entry(member).or_default();
         if applied < *newest {
-            let text =
-                format!("member {member} serves the state at index {applied}, but has already served index {newest}");
+            let text = format!("{member:?} serves the state at index {applied}, but has already served index {newest}");
             return Err(Oracle::Served.violation(text));
         }
         *newest = applied;
@@ -101,7 +100,7 @@ impl Restarts {
         if has_no_record || boot.listed_at.is_some_and(|applied| applied >= boot.committed) {
             return Ok(());
         }
-        let text = format!("member {member} reports ready before its name and client URLs are published: {boot:?}");
+        let text = format!("{member:?} reports ready before its name and client URLs are published: {boot:?}");
         Err(Oracle::Published.suspicion(text))
     }
 
@@ -121,7 +120,7 @@ impl Restarts {
         if votes || boot.was_learner || now >= boot.started + RECORD_WAIT_MIN {
             return Ok(());
         }
-        Err(Oracle::Voting.suspicion(format!("member {member} reports ready before it votes in {config:?}")))
+        Err(Oracle::Voting.suspicion(format!("{member:?} reports ready before it votes in {config:?}")))
     }
 
     /// Checks that `member` was right to reject `token`, whose session is open according to the log. Sessions expire
@@ -136,7 +135,7 @@ impl Restarts {
         if may_have_expired || login <= self.boots[&member].sessions_lost {
             return Ok(());
         }
-        let text = format!("member {member} refuses the token {token}, whose login came after the member's start");
+        let text = format!("{member:?} refuses the token {token}, whose login came after the member's start");
         Err(Oracle::Session.violation(text))
     }
 }

@@ -21,6 +21,7 @@ use quorate_core::{Instant, LogIndex};
 
 use super::reference::Reference;
 use super::{Class, Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::env::member::{BrokenRule, Process};
 
 mod calls;
@@ -86,7 +87,9 @@ fn report(member: usize, class: Class, rule: &str) -> Verdict {
     if IS_IGNORED.load(Ordering::Relaxed) {
         return Ok(());
     }
-    Err(Oracle::Rules.violation(format!("member {member} breaks the rule that {rule}")).with_class(class))
+    Err(Oracle::Rules
+        .violation(format!("{member} breaks the rule that {rule}", member = Name(member)))
+        .with_class(class))
 }
 
 fn verdict(member: usize, check: Check) -> Verdict {
@@ -188,7 +191,7 @@ impl Observer for Checker {
             Observation::Offered { to, offer, answers_read } => {
                 raft.check_offer(member.raft(), to, offer, answers_read).map_err(|rule| Breach {
                     class: Class::Contradiction,
-                    text: format!("{rule}: at {now:?}, in {:?}, with {offer:?} to {to}", member.raft().status()),
+                    text: format!("{rule}: at {now:?}, in {:?}, with {offer:?} to {to:?}", member.raft().status()),
                 })
             }
             Observation::Polled { read, index } => return replica.reads.confirm(read, index),

@@ -19,6 +19,7 @@ use quorate_member::status::Status;
 use super::disk_space::Room;
 use super::reference::Reference;
 use super::{Oracle, Verdict, Violation};
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 
 /// A lower bound on a member's proposal timeout, which is 5 s on the member's own clock. Before the timeout, a call
@@ -115,7 +116,7 @@ impl Space {
         let accepted = self.small_writes.entry(request.member).or_default();
         *accepted += u64::from(uses_margin);
         if uses_margin && *accepted > SMALL_WRITES_MAX + request.arrived / (120 * SECOND) {
-            let text = format!("member {} accepts a write although no quorum has room: {request:?}", request.member);
+            let text = format!("{} accepts a write although no quorum has room: {request:?}", Name(request.member));
             return Err(Oracle::Space.suspicion(text));
         }
         let is_refused = answer.as_ref().is_err_and(|status| *status == Error::NoSpace.into());
@@ -184,8 +185,10 @@ impl Space {
             return Ok(());
         }
         let requests: Vec<_> = self.pending.values().filter(|request| request.member == member).collect();
-        let text =
-            format!("member {member} raises NOSPACE at {at}, but the quota {quota} has space for all of {requests:?}");
+        let text = format!(
+            "{member} raises NOSPACE at {at}, but the quota {quota} has space for all of {requests:?}",
+            member = Name(member)
+        );
         Err(Oracle::Space.suspicion(text))
     }
 }

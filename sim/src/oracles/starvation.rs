@@ -11,6 +11,7 @@ use quorate_core::replica::io::Response;
 use quorate_core::{RequestId, Term};
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 
 /// A leader must finish any due work within this many rounds.
@@ -87,8 +88,10 @@ impl Starvation {
         let is_timeout = matches!(error, Error::Timeout | Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost);
         match self.members.get(&member).and_then(Rounds::long_ago) {
             Some((since, before)) if is_timeout && id <= before => {
-                let text =
-                    format!("request {id} timed out on member {member}, which has served other requests since {since}");
+                let text = format!(
+                    "request {id} timed out on {member}, which has served other requests since {since}",
+                    member = Name(member)
+                );
                 Err(Oracle::Starvation.suspicion(text))
             }
             _ => Ok(()),

@@ -5,6 +5,7 @@ use quorate_core::{Generation, LogIndex, Revision};
 use quorate_member::boot::BootResult;
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 use crate::env::Env;
 use crate::env::machine::Machine;
 use crate::env::member::Process;
@@ -81,17 +82,19 @@ pub(crate) fn check_boot_result(member: usize, machine: &Machine, process: &Proc
         // it moved the old log aside.
         BootResult::DiscardFinished { .. } if had_partial_start => {}
         BootResult::DiscardFinished { .. } => {
-            return Err(Oracle::Recovery
-                .violation(format!("member {member} finishes discarding a log that it never began to discard")));
+            return Err(Oracle::Recovery.violation(format!(
+                "{member} finishes discarding a log that it never began to discard",
+                member = Name(member)
+            )));
         }
         // An earlier start detected the damage, and died after it had begun the log of a new incarnation.
         BootResult::Opened if had_partial_start && process.status().recovery_state != RecoveryState::Normal => {}
         BootResult::Discarded { damage, .. } if !is_log_damaged && !machine.damage.is_excluded && !may_give_up => {
-            let text = format!("member {member} discards its log: {damage}");
+            let text = format!("{member} discards its log: {damage}", member = Name(member));
             return Err(Oracle::Recovery.violation(text));
         }
         BootResult::Created | BootResult::Opened if is_log_damaged => {
-            let text = format!("member {member} does not detect that its log is damaged");
+            let text = format!("{member} does not detect that its log is damaged", member = Name(member));
             return Err(Oracle::Recovery.violation(text));
         }
         _ => {}
@@ -106,7 +109,7 @@ pub(crate) fn check_log_was_replaceable(env: &Env, member: usize, process: &Proc
     // While the membership changes, a single voter may be enough to rebuild a learner.
     let needed = if env.setup.churn.is_some() { 1 } else { env.setup.members / 2 + 1 };
     if has_discarded && !env.machines[member].damage.is_excluded && running < needed {
-        let text = format!("member {member} discards its log while only {running} other members run");
+        let text = format!("{member} discards its log while only {running} other members run", member = Name(member));
         return Err(Oracle::Recovery.violation(text));
     }
     Ok(())
@@ -121,7 +124,9 @@ pub(crate) fn check_state_survives(env: &Env, member: usize) -> Verdict {
     if machine.damage.is_unreliable() || machine.backends.is_complete(generation) {
         return Ok(());
     }
-    let text =
-        format!("the durable log of member {member} depends on state generation {generation}, which no longer exists");
+    let text = format!(
+        "the durable log of {member} depends on state generation {generation}, which no longer exists",
+        member = Name(member)
+    );
     Err(Oracle::Backend.violation(text))
 }

@@ -10,6 +10,7 @@ use quorate_core::raft::{Body, Message, Status};
 use quorate_core::{NodeId, Term};
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 
 /// The number of ignored messages that is tolerated, because a message may arrive just as the member stops listening to
 /// its sender.
@@ -52,6 +53,7 @@ impl Terms {
         if *ignored <= IGNORED_MAX {
             return Ok(());
         }
-        Err(Oracle::Terms.suspicion(format!("member {member} in term {term} keeps ignoring {message} of {from}")))
+        Err(Oracle::Terms
+            .suspicion(format!("{member} in term {term} keeps ignoring {message} of {from:?}", member = Name(member))))
     }
 }

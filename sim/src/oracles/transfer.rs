@@ -6,6 +6,7 @@ use quorate_core::raft::{Role, Status};
 use quorate_core::replica::io::Response;
 
 use super::{Oracle, Verdict};
+use crate::devices::name::Name;
 pub use crate::env::member::TransferAnswer;
 
 /// Checks an answer of the member on machine `member`.
@@ -24,6 +25,9 @@ pub fn check(member: usize, TransferAnswer { to, answer, statuses }: &TransferAn
     if statuses.iter().any(justifies) {
         return Ok(());
     }
-    let text = format!("member {member} answers {answer:?} to a transfer to {to}, but its statuses were {statuses:?}");
+    let text = format!(
+        "{member} answers {answer:?} to a transfer to {to:?}, but its statuses were {statuses:?}",
+        member = Name(member)
+    );
     Err(Oracle::Transfer.violation(text))
 }

@@ -26,6 +26,7 @@ pub(crate) use self::model::Model;
 use self::model::{Answer, NODE_BYTES, below};
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::member::v2::{Position, Received, Sent};
 use crate::plan::workload::v2::{Kind, Op, TTL_MAX};
@@ -127,7 +128,8 @@ impl V2 {
         received: &Received,
     ) -> Verdict {
         let fail = |what: String| {
-            Err(Oracle::V2.violation(format!("member {member} answers {sent:?} with {received:?}, but {what}")))
+            Err(Oracle::V2
+                .violation(format!("{member} answers {sent:?} with {received:?}, but {what}", member = Name(member))))
         };
         // Without an index, the member has reported a timeout or another failure.
         let Some(index) = received.index else {
@@ -174,7 +176,10 @@ impl V2 {
             line => line.as_ref().map(Result::as_ref) == expected.map(|(_, event)| Ok(event)),
         };
         if !is_right {
-            let text = format!("member {member} at index {index} sends {line:?} to {position:?}, not {expected:?}");
+            let text = format!(
+                "{member} at index {index} sends {line:?} to {position:?}, not {expected:?}",
+                member = Name(member)
+            );
             return Err(Oracle::V2.violation(text));
         }
         position.next = position.next.max(expected.map_or(index, |(at, _)| *at) + 1);
@@ -190,7 +195,10 @@ impl V2 {
         if found == expected {
             return Ok(());
         }
-        Err(Oracle::V2.violation(format!("member {member} has the index and the ticks {found:?}, not {expected:?}")))
+        Err(Oracle::V2.violation(format!(
+            "{member} has the index and the ticks {found:?}, not {expected:?}",
+            member = Name(member)
+        )))
     }
 
     /// Checks that no node outlives the longest TTL in a healed cluster whose leader has this `term`. Until the time

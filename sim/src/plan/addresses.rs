@@ -2,6 +2,8 @@
 
 use quorate_core::{ClusterId, NodeId};
 
+use crate::devices::name::Name;
+
 /// The cluster that every run simulates.
 pub const CLUSTER: ClusterId = ClusterId(0xC1);
 
@@ -14,11 +16,11 @@ pub fn initial_member_id(number: usize) -> NodeId {
 /// Returns a peer URL of the member on machine `number`. [`machine_of_url`] is the inverse.
 #[must_use]
 pub fn peer_url(number: usize, port: u64) -> String {
-    format!("http://m{number}:{port}")
+    format!("http://{}:{port}", Name(number))
 }
 
 /// The machine behind a [`peer_url`].
 #[must_use]
 pub fn machine_of_url(url: &str) -> Option<usize> {
-    url.strip_prefix("http://m")?.split(':').next()?.parse().ok()
+    url.strip_prefix("http://m")?.split(':').next()?.parse::<usize>().ok()?.checked_sub(1)
 }

@@ -9,6 +9,7 @@ use quorate_core::{NodeId, Ttl};
 use quorate_etcd::peer::Version;
 
 use super::addresses::peer_url;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::draw::one_of;
 
@@ -92,7 +93,7 @@ pub(crate) struct Plan {
 /// Returns the record of member `id` once it has published its name.
 pub(crate) fn record(id: NodeId) -> Member {
     let (peer_urls, client_urls) = (vec![peer_url(place(id), 2380)], vec![peer_url(place(id), 2379)]);
-    Member { id, name: format!("m{}", place(id)), peer_urls, client_urls, is_learner: false }
+    Member { id, name: Name(place(id)).to_string(), peer_urls, client_urls, is_learner: false }
 }
 
 /// Returns the number of the machine of member `id`.

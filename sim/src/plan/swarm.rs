@@ -334,7 +334,7 @@ pub struct Setup {
     /// The faults that the nemesis injects, in the order of their times.
     pub schedule: Vec<ScheduledFault>,
     /// The time at which all random streams are replaced, and the number that selects the new streams. See
-    /// `explain/causality.rs`.
+    /// `swarm/variant.rs`.
     pub future: Option<(Nanos, u64)>,
     /// The clients' actions. If `None`, clients choose their actions randomly.
     pub script: Option<Arc<[ClientAction]>>,

@@ -5,6 +5,7 @@ use quorate_jepsen::witness::Witness;
 
 use super::World;
 use crate::devices::time::Nanos;
+use crate::env::Env;
 use crate::oracles::class::Tolerance;
 use crate::oracles::panics::catch_panic;
 use crate::oracles::{Class, Verdict, Violation};
@@ -44,7 +45,8 @@ impl World {
         self.actors.check_complete(&mut self.env, &mut self.oracles, truth, self.final_phase.probe.last_read)
     }
 
-    /// Returns the violation that the run reports after it has ended with `verdict`, and its time.
+    /// Returns the violation that the run reports after it has ended with `verdict`, and its time. It also completes
+    /// the totals, and shows the members by their names.
     pub(crate) fn conclude(&mut self, mut verdict: Verdict) -> Option<(Violation, Nanos)> {
         let may_hide_contradiction = |violation: &Violation| match self.oracles.suspicions.tolerance {
             Tolerance::None => false,
@@ -56,7 +58,13 @@ impl World {
             verdict = catch_panic(|| self.check_what_clients_saw().map(drop)).and(verdict);
         }
         let at = self.contradicted_at.unwrap_or(self.now());
-        self.oracles.suspicions.conclude(verdict, at)
+        // Drills may have followed the final phase, or the run may have stopped before it.
+        self.oracles.collect_totals(&mut self.env);
+        let Env { roster, trace, recorder, .. } = &mut self.env;
+        trace.rename_members(roster);
+        recorder.timeline.iter_mut().for_each(|timeline| timeline.rename_members(roster));
+        let (violation, at) = self.oracles.suspicions.conclude(verdict, at)?;
+        Some((violation.redescribed(|text| roster.rename(text)), at))
     }
 
     /// Checks the history and the notifications so far. Returns the history's witness, if the checker has found one.

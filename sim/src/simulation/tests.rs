@@ -48,7 +48,7 @@ fn states_are_lost_only_while_another_member_can_restore_them() {
     );
     world.advance(now + SECOND / 2).expect("they start");
     assert!(world.env.is_state_lost(0) && world.env.is_state_lost(1) && !world.env.is_state_lost(2));
-    assert_eq!(world.oracles.unfinished_exclusion(&world.env), Some("member 0 has lost its state".into()));
+    assert_eq!(world.oracles.unfinished_exclusion(&world.env), Some("m1 has lost its state".into()));
     assert_eq!(check_answer_allowed(&world.env, now, 0, true).unwrap_err().oracle, "exclusion");
     assert_eq!(check_answer_allowed(&world.env, now, 2, true), Ok(()));
     world.advance(now + 30 * SECOND).expect("they are rebuilt");

@@ -218,10 +218,10 @@ impl Proxy {
     pub(crate) fn step_watches(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos, input: Input) -> Verdict {
         let (mut inputs, mut outputs) = (VecDeque::from([input]), Vec::new());
         while let Some(input) = inputs.pop_front() {
-            env.trace.event(now, Kind::Input, self.links.start, 0, &[], || format!("proxy <- {input:?}"));
+            env.trace.event(now, Kind::Client, self.links.start, 0, &[], || format!("proxy <- {input:?}"));
             self.process.watches.step(Instant(now), input, &mut outputs);
             for output in outputs.drain(..) {
-                env.trace.event(now, Kind::Output, self.links.start, 0, &[], || format!("proxy -> {output:?}"));
+                env.trace.event(now, Kind::Client, self.links.start, 0, &[], || format!("proxy -> {output:?}"));
                 inputs.extend(self.perform_output(env, oracles, now, output)?);
             }
         }

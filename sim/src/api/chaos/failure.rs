@@ -199,7 +199,7 @@ fn write_timeline(Search { trial, outcome, .. }: &Search) -> Result<PathBuf, Str
     let directory = &trial.settings.report_directory;
     let path = directory.join(format!("{test}-{}.html", trial.seed));
     fs::create_dir_all(directory)
-        .and_then(|()| fs::write(&path, page_with_log(trial.settings.scheduler, &setup, &report, &timeline, &[], &log)))
+        .and_then(|()| fs::write(&path, page_with_log(trial.settings.scheduler, &setup, &report, &timeline, &log)))
         .and_then(|()| std::path::absolute(&path))
         .map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

@@ -68,7 +68,7 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with = "seeds")]
     pub(crate) log: bool,
     /// With `--seed`, print the schedule (settings, faults and any client script) and exit without running it
-    #[arg(long, conflicts_with_all = ["seeds", "check", "require_marks", "log", "shrink", "report", "causality", "json", "junit"])]
+    #[arg(long, conflicts_with_all = ["seeds", "check", "require_marks", "log", "shrink", "report", "json", "junit"])]
     pub(crate) print_schedule: bool,
     /// With `--seed`, run the schedule in this file instead of the generated one. `--print-schedule` shows the format
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "faults"])]
@@ -85,14 +85,6 @@ pub(crate) struct Arguments {
     /// that run
     #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
     pub(crate) report: Option<PathBuf>,
-    /// If the run of `--seed` fails, find the time at which the failure became likely. This replays the run up to
-    /// several points, continues from each with new random choices, and counts the failures
-    #[arg(long, conflicts_with = "seeds")]
-    pub(crate) causality: bool,
-    /// Stop the `--causality` search after this many CPU seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 60.0, value_parser = positive_seconds)]
-    #[arg(requires = "causality", conflicts_with = "seeds")]
-    pub(crate) causality_cpu: f64,
     /// Enable this mutant (a deliberately planted bug), for example R41. Needs a build with `--features mutants`
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,

@@ -89,7 +89,7 @@ fn run_single(arguments: &MigrationArguments, seed: u64, out: &mut impl Write) -
         setup = shrunk.setup;
     }
     if let Some(path) = page {
-        single::write_page(Scheduler::Queue, &setup, &[], path)?;
+        single::write_page(Scheduler::Queue, &setup, path)?;
         writeln!(out, "report: {}", path.display())?;
     }
     Ok(passed)

@@ -1,4 +1,4 @@
-//! `--seed`: runs one seed, and explains a failure with `--shrink`, `--causality` and `--report`.
+//! `--seed`: runs one seed, and explains a failure with `--shrink` and `--report`.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -6,12 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate_sim::causality::{Point, curve, plot};
 use quorate_sim::page::page;
 use quorate_sim::report::{Recording, Report};
 use quorate_sim::swarm::{Choices, Setup};
 use quorate_sim::time::{MILLI, SECOND};
-use quorate_sim::{Scheduler, schedule, text_file, timeline};
+use quorate_sim::{Scheduler, schedule, text_file};
 
 use crate::arguments::Arguments;
 use crate::output::check_writable;
@@ -37,7 +36,7 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
     let results = Results::start(arguments.results.clone(), scheduler, 1)?;
 
     let detail = Detail::of_stdout(arguments.verbose);
-    let (mut report, took) = run_and_print(arguments, scheduler, &setup, detail, out)?;
+    let (report, took) = run_and_print(arguments, scheduler, &setup, detail, out)?;
     verdict::print_scheduler(scheduler, out)?;
     let mut passed = marks::print(arguments.require_marks, detail, out)?;
     if let Some((violation, at)) = &report.violation {
@@ -62,28 +61,21 @@ pub(crate) fn run(arguments: &Arguments, seed: u64, out: &mut impl Write) -> any
         && let Some(shrunk) = shrink::and_print(scheduler, &setup, &report, path, arguments.shrink_cpu, out)?
     {
         writeln!(out, "again: {}", Replay { schedule: Some(path), ..replay }.seed_command(shrunk.setup.seed))?;
-        report.violation = Some(shrunk.violation);
         setup = shrunk.setup;
     }
-    let points = if arguments.causality {
-        print_causality(scheduler, &setup, &report, arguments.causality_cpu, out)?
-    } else {
-        Vec::new()
-    };
     if let Some(path) = &arguments.report {
-        write_page(scheduler, &setup, &points, path)?;
+        write_page(scheduler, &setup, path)?;
         writeln!(out, "report: {}", path.display())?;
     }
     Ok(passed)
 }
 
-/// Runs `setup` again to record its timeline, and writes the HTML report. `points` is the causality curve, if any.
-pub(crate) fn write_page(scheduler: Scheduler, setup: &Setup, points: &[Point], path: &Path) -> anyhow::Result<()> {
+/// Runs `setup` again to record its timeline, and writes the HTML report.
+pub(crate) fn write_page(scheduler: Scheduler, setup: &Setup, path: &Path) -> anyhow::Result<()> {
     let report =
         scheduler.run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
     let timeline = report.timeline.as_ref().context("the run recorded no timeline")?;
-    fs::write(path, page(scheduler, setup, &report, timeline, points))
-        .with_context(|| format!("writing {}", path.display()))
+    fs::write(path, page(scheduler, setup, &report, timeline)).with_context(|| format!("writing {}", path.display()))
 }
 
 /// Returns the setup and the scheduler of the schedule file at `path`. `chosen` overrides that scheduler.
@@ -138,26 +130,4 @@ fn run_and_print(
     write!(out, "{}", report.totals)?;
     writeln!(out, "  wall seconds    {:.3}", took.as_secs_f64())?;
     Ok((report, took))
-}
-
-/// Plots how the probability of the failure grows during the run, and returns the points of the plot.
-fn print_causality(
-    scheduler: Scheduler,
-    setup: &Setup,
-    report: &Report,
-    cpu_seconds_max: f64,
-    out: &mut impl Write,
-) -> io::Result<Vec<Point>> {
-    let mut report_progress = |point: &Point| {
-        let Point { at, samples, failures } = point;
-        eprintln!("{failures} of {samples} futures from {} s fail", timeline::seconds(*at));
-    };
-    let Some(points) = curve(scheduler, setup, report, cpu_seconds_max, &mut report_progress) else {
-        writeln!(out, "nothing was decided: every promise was kept")?;
-        return Ok(Vec::new());
-    };
-    if !points.is_empty() {
-        writeln!(out, "{}", plot(&points))?;
-    }
-    Ok(points)
 }

@@ -11,6 +11,7 @@ use super::cluster::{CLUSTER, MEMBERS};
 use super::scenes::aged;
 use crate::components::{Outcome, below};
 use crate::devices::bucket::{Bucket, Condition, Objects};
+use crate::devices::name::Name;
 use crate::plan::draw::one_of;
 
 fn start(cluster: ClusterId, bucket: &mut Bucket, is_running: bool, rng: &mut Rng) -> FirstStart {
@@ -66,7 +67,7 @@ pub(crate) fn unshared(rng: &mut Rng) -> Outcome {
     let has_head = rng.chance(1, 2);
     cluster.stray = Some((stray, if has_head { cluster.bucket.objects.clone() } else { Objects::default() }));
     cluster.elect(cluster.leader);
-    require!(cluster.run_followers(if has_head { 70 } else { 10 }) == [stray], "member {stray} is not reported");
+    require!(cluster.run_followers(if has_head { 70 } else { 10 }) == [stray], "{} is not reported", Name(stray));
     cluster.run_followers(60);
     cluster.costs.requests = 0;
     cluster.run_followers(600);

@@ -54,13 +54,13 @@ impl Clients {
     }
 
     /// Checks that the member shows the same history as all others, with each put at most once.
-    pub(super) fn check_keys(&mut self, member: usize, process: &Process) -> Outcome {
+    pub(super) fn check_keys(&mut self, member: NodeId, process: &Process) -> Outcome {
         let all = RangeRequest { keys_only: true, ..RangeRequest::new(KeyRange::From(Blob::copy(&[0]))) };
         for kv in process.store.view().range(&process.rows, &all)?.kvs {
             let (at, key) = (kv.mod_revision, kv.key);
             let first = self.history.entry(at).or_insert_with(|| key.clone());
-            require!(*first == key, "revision {at} was put {first:?}, but member {member} now shows put {key:?} there");
-            require!(kv.version == 1, "member {member} has applied put {key:?} twice");
+            require!(*first == key, "revision {at} was put {first:?}, but {member:?} now shows put {key:?} there");
+            require!(kv.version == 1, "{member:?} has applied put {key:?} twice");
         }
         Ok(())
     }
@@ -72,7 +72,7 @@ impl Clients {
     }
 
     /// Checks that a reply is linearizable. `shown` is the revision of the member that sends it.
-    pub(super) fn check_reply(&mut self, member: usize, shown: Revision, id: RequestId, reply: &Response) -> Outcome {
+    pub(super) fn check_reply(&mut self, member: NodeId, shown: Revision, id: RequestId, reply: &Response) -> Outcome {
         if self.revocation == Some(id) {
             self.first_without_lease = Some(self.requests.len() as u64);
         }
@@ -87,10 +87,7 @@ impl Clients {
             }
             _ => true,
         };
-        require!(
-            is_right,
-            "request {id} began after revision {seen}, but member {member} answers {reply:?} at {shown}"
-        );
+        require!(is_right, "request {id} began after revision {seen}, but {member:?} answers {reply:?} at {shown}");
         Ok(())
     }
 }

@@ -21,6 +21,7 @@ use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command, config, record, recovered};
 use crate::components::in_memory::replica::Process;
 use crate::components::in_memory::{Effect, Machine, store};
+use crate::devices::name::names;
 
 /// The faults that are left at the end of a scenario last this much longer, which is enough for an election.
 const STRETCH: Duration = Duration::from_millis(2_250);
@@ -206,7 +207,11 @@ impl<'a> Run<'a> {
             }
             self.pass(SECOND)?;
         }
-        Err(format!("the members {waiting:?} do not serve {RECOVERY_TIMEOUTS} s after the last fault").into())
+        Err(format!(
+            "{} do not serve {RECOVERY_TIMEOUTS} s after the last fault",
+            names(waiting.iter().map(|it| it - 1))
+        )
+        .into())
     }
 
     pub(super) fn perform(&mut self, step: Step) -> Outcome {
@@ -377,9 +382,12 @@ impl<'a> Run<'a> {
         let Some((Route(from, at, _), event)) = self.queue.pop_front() else { return Ok(()) };
         self.point.1 = false;
         self.log.iter_mut().for_each(|log| {
+            let (from, at) = (id(from), id(at));
             log.push(match &*event {
-                Event::Message(Input::Receive { message: PeerMessage::Raft(it), .. }) => format!("{from}>{at} {it}"),
-                other => format!("{from}>{at} {:.160}", format!("{other:?}")),
+                Event::Message(Input::Receive { message: PeerMessage::Raft(it), .. }) => {
+                    format!("{from:?}>{at:?} {it}")
+                }
+                other => format!("{from:?}>{at:?} {:.160}", format!("{other:?}")),
             })
         });
         let (member, newest) = (Rc::make_mut(&mut self.members[at - 1]), self.clients.news());
@@ -400,7 +408,7 @@ impl<'a> Run<'a> {
                 member.flushed = (*index, member.process.rows.clone());
             }
             *index = member.flushed.0;
-            self.clients.check_keys(at, &member.process)?;
+            self.clients.check_keys(id(at), &member.process)?;
         }
         self.step(at, input)?;
         if self.forks_reads && self.clients.news() != newest { self.fork_reads(at) } else { Ok(()) }
@@ -430,7 +438,7 @@ impl<'a> Run<'a> {
             match &output {
                 Output::Changed(status) => self.clients.check_status(status)?,
                 Output::Respond { id, result: Ok(reply) } => {
-                    self.clients.check_reply(at, process.store.view().revision(), *id, reply)?
+                    self.clients.check_reply(from, process.store.view().revision(), *id, reply)?
                 }
                 _ => {}
             }

@@ -185,10 +185,10 @@ impl Machine for Process {
             Output::Respond { id, result } => {
                 assert_eq!(self.requests.insert(id, Some(result)), Some(None), "request {id} does not wait");
             }
-            Output::Diverged { .. } | Output::Excluded => assert!(self.may_differ, "member {} differs", self.id()),
+            Output::Diverged { .. } | Output::Excluded => assert!(self.may_differ, "{:?} differs", self.id()),
             Output::Changed(_) | Output::Members(_) | Output::MemberRemoved(_) => {}
             Output::Removed | Output::Repaired | Output::Transfer(_) => {}
-            other => panic!("member {} has an unexpected output: {other:?}", self.id()),
+            other => panic!("{:?} has an unexpected output: {other:?}", self.id()),
         }
         Effect::Nothing
     }

@@ -27,6 +27,7 @@ use crate::components::replica::steps;
 use crate::components::{Outcome, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
+use crate::devices::name::Name;
 use crate::env::member::SimStorage;
 use crate::plan::addresses::{CLUSTER, peer_url};
 use crate::plan::draw::one_of;
@@ -360,6 +361,6 @@ pub(super) fn decide(rng: &mut Rng) -> Outcome {
 }
 
 fn record(member: usize) -> Member {
-    let (name, peer_urls) = (format!("m{member}"), vec![peer_url(member, 2380)]);
+    let (name, peer_urls) = (Name(member).to_string(), vec![peer_url(member, 2380)]);
     Member { id: NodeId(member as u64 + 1), name, peer_urls, client_urls: Vec::new(), is_learner: false }
 }

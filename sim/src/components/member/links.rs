@@ -172,7 +172,7 @@ fn dead_stream(mut pair: Pair, kind: Kind) -> Outcome {
     pair.kill(dialled);
     for (end, ticks) in [(LEADER, 26), (FOLLOWER, 10)] {
         pair.run(ticks);
-        require!(pair.outputs[end].contains(&Output::Close(dialled)), "member {end} keeps a dead stream");
+        require!(pair.outputs[end].contains(&Output::Close(dialled)), "end {end} of the link keeps a dead stream");
     }
     require!(!pair.has_stalled(), "a link has stalled although its detour works");
     pair.is_trusted = false;
@@ -296,7 +296,11 @@ fn renewals(mut pair: Pair) -> Outcome {
     for (sender, ticks) in [(LEADER, 4), (FOLLOWER, 10)] {
         pair.stuck = [(sender, spare)].into();
         pair.run(ticks);
-        same!("a renewal's route while member {sender} is stuck", pair.send(FOLLOWER, Kind::Urgent, RENEWAL), both);
+        same!(
+            "a renewal's route while end {sender} of the link is stuck",
+            pair.send(FOLLOWER, Kind::Urgent, RENEWAL),
+            both
+        );
     }
     Ok(())
 }

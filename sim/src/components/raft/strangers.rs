@@ -104,7 +104,7 @@ pub(super) fn late_member(rng: &mut Rng) -> Outcome {
     for (from, to, is_bootstrap_peer) in [(1, disk(1), true), (2, disk(2), !has_entries), (2, FOREIGN, false)] {
         solo.receive(from, Message { incarnation: to, ..message(from, 1, Body::BootstrapQuery) });
         let expected = Body::BootstrapReply { to, recovery_state: Normal, is_bootstrap_peer };
-        same!("the reply to member {from}", solo.sent(from), [expected]);
+        same!("the reply to {from:?}", solo.sent(from), [expected]);
     }
     solo.wake();
     let campaigns = has_entries || !is_late_too;
@@ -153,7 +153,7 @@ pub(super) fn new_cluster(rng: &mut Rng) -> Outcome {
     solo.step(Input::PeerConnected { from: id(5) });
     require!(solo.out.is_empty() && solo.deadline() == Instant::FAR, "{:?} precedes the decision", solo.out);
     solo.sync();
-    same!("the name of member 1", solo.status().config.voters[&id(1)], disk(latest));
+    same!("the incarnation of the first member", solo.status().config.voters[&id(1)], disk(latest));
     let deadline = solo.deadline();
     suspect_unless!((solo.now..solo.now + TIMEOUT).contains(&deadline), "the first election is at {deadline:?}");
     Ok(())

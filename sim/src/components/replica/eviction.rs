@@ -35,7 +35,7 @@ pub(super) fn catch_up(rng: &mut Rng) -> Outcome {
             cluster.release(reader);
         }
         let applied = cluster[TWO].replica.applied_index();
-        same!("the follower's applied index while member {reader} reads", applied, cluster.status(ONE).commit);
+        same!("the follower's applied index while {reader:?} reads", applied, cluster.status(ONE).commit);
     }
     Ok(())
 }

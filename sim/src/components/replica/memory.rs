@@ -32,7 +32,7 @@ impl Site {
                 member.rows.write(&slice.writes);
                 let index_bytes = LIMIT_BYTES * if self.small.contains(&id) { 1 } else { 100 };
                 let index = Limits { memory_bytes: 0, index_bytes }.index_usage(&view);
-                require!(index.bytes < index_bytes / 4 * 5, "member {id} is out of memory: {index:?}");
+                require!(index.bytes < index_bytes / 4 * 5, "{id:?} is out of memory: {index:?}");
                 let disk = Measurement { store_bytes: view.logical_bytes(), ..Measurement::default() };
                 self.cluster.step(id, Input::DiskMeasured(disk));
                 self.cluster.step(id, Input::IndexMeasured(index));

@@ -44,7 +44,7 @@ pub(super) fn round_trip(rng: &mut Rng) -> Outcome {
         let id = cluster.ask(at, request);
         hop(&mut cluster);
         if let Some((at, id)) = previous.replace((at, id)) {
-            same!("request {id} through member {at} after one round trip", cluster.outcome(id), DONE);
+            same!("request {id} through {at:?} after one round trip", cluster.outcome(id), DONE);
         }
     }
     Ok(())
@@ -67,7 +67,7 @@ pub(super) fn hung_syncs(rng: &mut Rng) -> Outcome {
     let check_reads = |cluster: &mut Cluster, members: &[NodeId], when: &str| -> Outcome {
         for &at in members {
             let read = cluster.request(at, Request::ReadIndex);
-            same!("a read through member {at} {when}", cluster.outcome(read), DONE);
+            same!("a read through {at:?} {when}", cluster.outcome(read), DONE);
         }
         Ok(())
     };

@@ -31,7 +31,7 @@ pub(super) fn round_trip(rng: &mut Rng) -> Outcome {
         let at = any_member(rng, running);
         let read = cluster.ask(at, Request::ReadIndex);
         (0..2).for_each(|_| hop(&mut cluster));
-        same!("a read through member {at} of {size} after one round trip", cluster.outcome(read), DONE);
+        same!("a read through {at:?} of {size} after one round trip", cluster.outcome(read), DONE);
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ fn prefer(cluster: &mut Cluster, at: NodeId, priority: u64) {
 /// Requires that `member` becomes the leader after about `seconds`.
 fn takes_over(cluster: &mut Cluster, member: NodeId, seconds: u32) -> Outcome {
     cluster.run((seconds - 1) * SECOND);
-    require!(cluster.leader() != member, "member {member} leads before its probation of {seconds} s is over");
+    require!(cluster.leader() != member, "{member:?} leads before its probation of {seconds} s is over");
     cluster.run(4 * SECOND);
     same!("the leader after a probation of {seconds} s", cluster.leader(), member);
     Ok(())
@@ -68,7 +68,7 @@ pub(super) fn order(rng: &mut Rng) -> Outcome {
     }
     cluster.cut_off.insert(TWO);
     cluster.run(8 * SECOND);
-    require!(deputies.contains(&cluster.leader()), "member {} leads instead of the next priority", cluster.leader());
+    require!(deputies.contains(&cluster.leader()), "{:?} leads instead of the next priority", cluster.leader());
     let term = cluster.status(ONE).term;
     cluster.run(45 * SECOND);
     same!("the term among equal priorities", cluster.status(ONE).term, term);

@@ -12,6 +12,7 @@ use quorate_member::peer::Identity;
 
 use super::Process;
 use crate::devices::backend::SimBackends;
+use crate::devices::name::Name;
 
 impl Process {
     /// What the member does with clients.
@@ -88,5 +89,5 @@ pub(super) fn draw_own_record(machine: usize, usual: Member, process_rng: &Rng) 
     let rng = &mut process_rng.split(0x9B15);
     let name = if rng.chance(1, 8) { format!("{}-renamed", usual.name) } else { usual.name.clone() };
     let port = if rng.chance(1, 4) { 12379 } else { 2379 };
-    Member { name, client_urls: vec![format!("http://m{machine}:{port}")], ..usual }
+    Member { name, client_urls: vec![format!("http://{}:{port}", Name(machine))], ..usual }
 }

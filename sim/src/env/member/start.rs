@@ -28,6 +28,7 @@ use super::space::SpaceTasks;
 use super::{BrokenRule, Process, following, lifecycle, v2};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
+use crate::devices::name::Name;
 use crate::plan::addresses::{CLUSTER, initial_member_id, peer_url};
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Churn, Knobs};
@@ -276,5 +277,5 @@ pub(crate) fn initial_member(machine: usize) -> Published {
 
 fn record(machine: usize, id: NodeId) -> Published {
     let peer_urls = vec![peer_url(machine, 2380)];
-    Published { id, name: format!("m{machine}"), peer_urls, client_urls: vec![], is_learner: false }
+    Published { id, name: Name(machine).to_string(), peer_urls, client_urls: vec![], is_learner: false }
 }

@@ -19,6 +19,7 @@ use quorate_member::status::Status;
 
 use super::requests::{self, Required, encoded, op};
 use super::{KEY, Next, drill_interval};
+use crate::devices::name::{Name, names};
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::member::CallId;
@@ -170,7 +171,10 @@ impl RequiredCalls {
             return Ok(());
         }
         let (member, failures) = (attempt.member, self.failures);
-        let text = format!("attempt {failures} of {required:?} fails on member {member} of a healed cluster: {what}");
+        let text = format!(
+            "attempt {failures} of {required:?} fails on {member} of a healed cluster: {what}",
+            member = Name(member)
+        );
         // The run cannot continue, because the remaining calls would have undone the earlier ones, such as AuthEnable.
         Err(if may_retry { Oracle::Availability.suspicion(text) } else { Oracle::Availability.violation(text) })
     }
@@ -188,7 +192,7 @@ impl RequiredCalls {
                 let (leader, successor) = (env.leader(), attempt.successor);
                 expect(
                     leader == successor,
-                    format!("it succeeds, but member {leader:?} leads instead of {successor:?}"),
+                    format!("it succeeds, but {} leads instead of {}", names(leader), names(successor)),
                 )
             }
             (Required::PhysicalCompaction, Some(ClientRequest::Op(_, Op::Compact(revision)))) => {

@@ -91,7 +91,7 @@ impl OverloadDrill {
         let agreed = agreed_leader(env, &voters);
         if agreed != self.agreed.map(|(agreed, _)| agreed) {
             if let (Stage::Overloaded, Some(((term, leader), _))) = (self.stage, self.agreed) {
-                let text = format!("huge requests alone have cost member {leader} the leadership of term {term}");
+                let text = format!("huge requests alone have cost {leader:?} the leadership of term {term}");
                 return Err(Oracle::Load.suspicion(text));
             }
             (self.agreed, self.stage, self.lease) = (agreed.map(|agreed| (agreed, now)), Stage::Settling, None);
@@ -137,7 +137,7 @@ impl OverloadDrill {
 
     /// Sends the huge requests, and may stall the syncs of some voters.
     fn overload(&mut self, env: &mut Env, oracles: &mut Oracles, probe: &mut Probe, now: Nanos, voters: &[usize]) {
-        env.trace.event(now, Kind::Fault, 0, 0, &[], || "huge requests".into());
+        env.trace.event(now, Kind::Cluster, 0, 0, &[], || "huge requests".into());
         env.is_overloaded = true;
         let range = KeyRange::Bounded { start: "huge/".into(), end: "huge0".into() };
         let ops = match self.rng.below(3) {

@@ -13,6 +13,7 @@ use quorate_core::format::codec;
 use quorate_core::replica::PeerMessage;
 
 use super::{Next, SHORT_LOG_ENTRIES};
+use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::oracles::{Oracle, Oracles, Violation};
@@ -122,9 +123,10 @@ impl SnapshotDrill {
         self.last_progress = Some((progress, since));
         if self.snapshots > SNAPSHOTS_MAX || now > oracles.deadline(env, since) {
             let text = format!(
-                "member {follower} does not catch up while a client writes: it has stored rows of {} snapshots, and has \
+                "{follower} does not catch up while a client writes: it has stored rows of {} snapshots, and has \
                  {last} of {committed} entries",
-                self.snapshots
+                self.snapshots,
+                follower = Name(follower)
             );
             return Err(Oracle::Load.suspicion(text));
         }

@@ -184,7 +184,7 @@ impl Raft {
     fn append_answered(&mut self, reply: &Message) {
         let (from, last) = (reply.from, self.log.last());
         if !reply.reject && reply.index > last {
-            return self.reports.push(Report::Panic(format!("member {from} acknowledges {} of {last}", reply.index)));
+            return self.reports.push(Report::Panic(format!("{from:?} acknowledges {} of {last}", reply.index)));
         }
         let hint = match reply.log_term {
             0 => reply.reject_hint,

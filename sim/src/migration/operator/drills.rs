@@ -99,7 +99,7 @@ impl Scene<'_> {
     }
 
     fn fail(&mut self, victim: NodeId) -> Progress {
-        self.note(|| format!("lets member {victim} fail"));
+        self.note(|| format!("lets {victim:?} fail"));
         let down = FAILOVER_MAX + SECOND;
         match self.operator.rng.below(3) {
             0 => self.ids().for_each(|other| {
@@ -122,7 +122,7 @@ impl Scene<'_> {
             return Ok(Progress::Done);
         }
         if self.now() > failed + FAILOVER_MAX {
-            let text = format!("there is no leader ten election timeouts after the failure of member {victim}");
+            let text = format!("there is no leader ten election timeouts after the failure of {victim:?}");
             return Err(Oracle::Liveness.suspicion(text));
         }
         // The clients may be silent, and a leader that stays in office commits nothing by itself.

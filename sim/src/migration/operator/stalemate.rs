@@ -64,7 +64,7 @@ impl Scene<'_> {
                 || theirs < site.originals_after
                 || self.checks.log.is_of_quorate(Term(last_term));
             if ours > theirs && !has_cause {
-                return Err(Oracle::Liveness.suspicion(format!("member {id} does not pass its entries on to etcd")));
+                return Err(Oracle::Liveness.suspicion(format!("{id:?} does not pass its entries on to etcd")));
             }
             is_reported |= site.observed.stalemate_reported > Some(self.checks.last_commit.0);
         }

@@ -87,7 +87,7 @@ impl Scene<'_> {
             return Ok(Progress::Done);
         }
         if self.now() >= until + SECOND {
-            return Err(Oracle::Liveness.suspicion(format!("member {to} holds a put although etcd has caught up")));
+            return Err(Oracle::Liveness.suspicion(format!("{to:?} holds a put although etcd has caught up")));
         }
         // A voter may send its share of puts while the leader hashes for it. Waves of puts try to exceed that share.
         let hashing_etcd = self.sites[place(to)].observed.hashing_etcd;
@@ -96,7 +96,7 @@ impl Scene<'_> {
             let answered = flood.pending.len();
             *(if is_hashing || answered == WAVE { &mut flood.during_hash } else { &mut flood.otherwise }) += answered;
             if flood.otherwise > UNAPPLIED_PUTS_MAX || flood.during_hash > share + UNAPPLIED_PUTS_MAX * WAVE {
-                return Err(Oracle::Harm.suspicion(format!("the clients of member {to} outrun the etcd members")));
+                return Err(Oracle::Harm.suspicion(format!("the clients of {to:?} outrun the etcd members")));
             }
             flood.pending = (0..if is_hashing { WAVE } else { 1 }).map(|_| self.call_put(to, "k0")).collect();
         }
@@ -123,7 +123,7 @@ impl Scene<'_> {
         if self.faults.over_at + TRIAL <= self.now()
             && matches!(&self.sites[place(id)].software, Software::Forced(it) if it.follows_etcd())
         {
-            return Err(Oracle::Liveness.suspicion(format!("the forced member {id} still follows etcd")));
+            return Err(Oracle::Liveness.suspicion(format!("the forced {id:?} still follows etcd")));
         }
         self.kill(id, false, STEP_TIMEOUT);
         self.checks.counts.add(Count::ForcedCanaries, 1);

@@ -47,7 +47,7 @@ impl Puts {
             }
             let response = answer.map(|response| match response {
                 Response::Outcome(OperationResult::V3(it)) => history::Response::of(it).expect("a put has a response"),
-                other => panic!("member {id} answers a put with {other:?}"),
+                other => panic!("{id:?} answers a put with {other:?}"),
             });
             history.answer(op, now, response);
             false

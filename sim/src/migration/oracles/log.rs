@@ -39,13 +39,11 @@ impl Log {
         holds: impl Fn(u64, u64) -> bool,
     ) -> Verdict {
         if let Some((other, _)) = self.leaders.insert(term, (id, program)) {
-            return Err(Oracle::Leader.violation(format!("members {other} and {id} were both elected in term {term}")));
+            return Err(Oracle::Leader.violation(format!("{other:?} and {id:?} were both elected in term {term}")));
         }
         match self.committed.iter().rposition(|(_, by)| *by < term) {
-            Some(at) if !holds(at as u64 + 1, self.committed[at].0.0) => {
-                Err(Oracle::Completeness
-                    .violation(format!("leader {id} of term {term} lacks committed entry {}", at + 1)))
-            }
+            Some(at) if !holds(at as u64 + 1, self.committed[at].0.0) => Err(Oracle::Completeness
+                .violation(format!("the leader {id:?} of term {term} lacks committed entry {}", at + 1))),
             _ => Ok(()),
         }
     }
@@ -75,7 +73,7 @@ impl Log {
     pub(super) fn voted(&mut self, voter: NodeId, term: Term, candidate: NodeId) -> Verdict {
         match self.votes.insert((term, voter), candidate) {
             Some(other) if other != candidate => {
-                Err(Oracle::Votes.violation(format!("member {voter} votes for {other} and {candidate} in term {term}")))
+                Err(Oracle::Votes.violation(format!("{voter:?} votes for {other:?} and {candidate:?} in term {term}")))
             }
             _ => Ok(()),
         }
@@ -151,7 +149,7 @@ impl Log {
             && append.entries.iter().all(|entry| leaders(entry.index) == Some(entry));
         if !is_prefix {
             let text = format!(
-                "member {id} passes on entries after {} that the leader of term {} did not have",
+                "{id:?} passes on entries after {} that the leader of term {} did not have",
                 append.index, append.term
             );
             return Err(Oracle::Relay.violation(text));
@@ -168,8 +166,7 @@ impl Log {
                 Ok(true)
             }
             known => {
-                Err(Oracle::Committed
-                    .violation(format!("member {id} applies {index}@{term}, but {known:?} is committed")))
+                Err(Oracle::Committed.violation(format!("{id:?} applies {index}@{term}, but {known:?} is committed")))
             }
         }
     }

@@ -56,9 +56,7 @@ impl State {
         };
         match self.summaries.get(&index) {
             Some(first) if *first != summary => {
-                return Err(
-                    Oracle::State.violation(format!("at {index}, member {id} has {summary:?} instead of {first:?}"))
-                );
+                return Err(Oracle::State.violation(format!("at {index}, {id:?} has {summary:?} instead of {first:?}")));
             }
             Some(_) => {}
             None => {
@@ -84,7 +82,7 @@ impl State {
             return Ok(());
         };
         if *self.hashes.entry((revision, own.compacted)).or_insert(own.hash) != own.hash {
-            return Err(Oracle::State.violation(format!("member {id} has another history up to revision {revision}")));
+            return Err(Oracle::State.violation(format!("{id:?} has another history up to revision {revision}")));
         }
         Ok(())
     }
@@ -98,7 +96,7 @@ impl State {
                 // Only the hashes cover this key, because its value is wrong on purpose on one member.
                 Some(_) if created.events[0].kv.key == Blob::from(MARKER) => {}
                 Some(first) if pairs(first) == pairs(created) => {}
-                Some(_) => return Err(Oracle::State.violation(format!("revision {revision} differs on member {id}"))),
+                Some(_) => return Err(Oracle::State.violation(format!("revision {revision} differs on {id:?}"))),
                 None => self.changes.push(created.clone()),
             }
         }

@@ -65,7 +65,7 @@ impl Switch {
         if let Some((index, etcds)) = self.voters.range(..=last).rfind(|(index, _)| has(**index))
             && etcds.symmetric_difference(&voters).count() > 1
         {
-            let text = format!("{voters:?} elect member {id}, but etcd's voters are {etcds:?} since entry {index}");
+            let text = format!("{voters:?} elect {id:?}, but etcd's voters are {etcds:?} since entry {index}");
             return Err(Oracle::Membership.violation(text));
         }
         let unapplied = (replica.applied_index().0 + 1..=last.0).filter_map(|index| log.in_log_of(last_term.0, index));
@@ -78,7 +78,7 @@ impl Switch {
             [] => Count::SwitchesWithoutEtcd,
             [etcd] if was_handed_over(etcd) => Count::PlannedSwitches,
             _ if self.is_unplanned_forbidden => {
-                let text = format!("member {id} is elected while {etcds:?} run etcd, although that is forbidden");
+                let text = format!("{id:?} is elected while {etcds:?} run etcd, although that is forbidden");
                 return Err(Oracle::Switch.violation(text));
             }
             _ => Count::UnplannedSwitches,

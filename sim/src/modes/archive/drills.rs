@@ -11,7 +11,7 @@ use super::{Ending, FOREVER, STEP, Scene};
 use crate::devices::bucket::{Condition, UNREADABLE_HEAD};
 use crate::devices::time::{MILLI, SECOND};
 use crate::env::member::Process;
-use crate::oracles::archive::{Checked, dated_states};
+use crate::oracles::archive::{Checked, Failure, dated_states};
 use crate::plan::draw::one_of;
 
 pub(super) const DRILLS: [Scene; 14] = [

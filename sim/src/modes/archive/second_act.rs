@@ -12,6 +12,7 @@ use quorate_member::backend::Backend as _;
 
 use super::{Ending, Scene};
 use crate::devices::bucket::{Condition, UNREADABLE_HEAD};
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::event::{Event, queue};
@@ -171,7 +172,8 @@ impl Ending<'_> {
         let disks = (&machine.disk, &machine.backends);
         let flags = Flags { forces_new_cluster: is_forced, is_archived: true, ..Flags::default() };
         let started = Process::start_with(&start, flags, disks, &mut self.rng, None, BrokenRule::attach);
-        let mut process = started.map_err(|error| format!("member {member} does not start: {error:?}"))?;
+        let mut process =
+            started.map_err(|error| format!("{member} does not start: {error:?}", member = Name(member)))?;
         for other in env.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
             other.accept_stream(&process);
             process.accept_stream(other);
@@ -246,16 +248,16 @@ fn run_thread(env: &mut Env, now: Nanos, member: usize, event: &Event) -> Checke
     match *event {
         Event::Turn { at, .. } if is_due(&mut machine.next_turn, at) => process.turn(local, &mut actions),
         Event::Synced { at, .. } if is_due(&mut machine.next_sync, at) => {
-            process.synced(false).map_err(|error| format!("member {member} cannot sync: {error}"))?;
+            process.synced(false).map_err(|error| format!("{member} cannot sync: {error}", member = Name(member)))?;
         }
         Event::Apply { at, .. } if is_due(&mut machine.next_apply, at) => {
             let applied = process.apply(local, usize::MAX, &mut actions);
-            applied.map_err(|error| format!("member {member} cannot store its state: {error}"))?;
+            applied.map_err(|error| format!("{member} cannot store its state: {error}", member = Name(member)))?;
             actions.history.drain(..).for_each(|read| process.history_read(read.run()));
         }
         _ => {}
     }
     process.broken_rule.check(member)?;
-    require!(actions.diverged.is_none(), "the state of member {member} has diverged");
+    require!(actions.diverged.is_none(), "the state of {member} has diverged", member = Name(member));
     Ok(actions)
 }

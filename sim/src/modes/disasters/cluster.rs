@@ -17,6 +17,7 @@ use quorate_member::wal;
 use super::{Outcome, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::member::{Actions, BrokenRule, CallId, CallProgress, Flags, Process, Start};
 use crate::host::start::{StartOptions, ask_members};
@@ -282,7 +283,7 @@ impl TrialCluster {
             }
         }
         process.broken_rule.check(member).map_err(|violation| violation.class.error(violation.text))?;
-        require!(actions.diverged.is_none(), "the state of member {member} has diverged");
+        require!(actions.diverged.is_none(), "the state of {member} has diverged", member = Name(member));
         node.is_excluded |= actions.is_excluded;
         for frame in actions.frames {
             let Some(node) = self.nodes.iter_mut().find(|node| node.id == frame.to) else { continue };
@@ -322,7 +323,9 @@ impl TrialCluster {
         request: &M,
     ) -> Outcome<Result<M::Reply, Status>> {
         let call = self.begin_call(member, rpc, request);
-        Ok(self.await_answer(call)?.ok_or_else(|| format!("member {member} does not answer a {rpc:?}"))?)
+        Ok(self
+            .await_answer(call)?
+            .ok_or_else(|| format!("{member} does not answer a {rpc:?}", member = Name(member)))?)
     }
 
     /// Puts a new value of 8 bytes under one of a few keys of 2 bytes.
@@ -346,7 +349,12 @@ impl TrialCluster {
             if self.serves(member) {
                 let pairs = self.call(member, Rpc::Range, &request)??.kvs;
                 let found: BTreeMap<_, _> = pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
-                require!(found == self.acknowledged, "member {member} serves {found:?}, not {:?}", self.acknowledged);
+                require!(
+                    found == self.acknowledged,
+                    "{member} serves {found:?}, not {:?}",
+                    self.acknowledged,
+                    member = Name(member)
+                );
             }
         }
         Ok(())

@@ -9,6 +9,7 @@ use quorate_member::rpc::Rpc;
 
 use super::cluster::{Stall, TIMEOUT, TrialCluster};
 use super::{Outcome, below};
+use crate::devices::name::Name;
 use crate::devices::time::SECOND;
 use crate::env::member::Process;
 use crate::oracles::memory;
@@ -27,19 +28,21 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     cluster.nodes[follower].stall = Stall::Never;
     let last = cluster.processes().map(|process| process.published().applied).max();
     let caught_up = cluster.run_until(TIMEOUT, |it| it.processes().all(|it| Some(it.published().applied) >= last))?;
-    suspect_unless!(caught_up, "member {follower} does not catch up");
+    suspect_unless!(caught_up, "{follower} does not catch up", follower = Name(follower));
     cluster.check_data()
 }
 
 /// Makes the follower need a snapshot. The missed entries, or the snapshot of another leader, may then overtake it.
 fn interrupt_snapshot(cluster: &mut TrialCluster, follower: usize, rng: &mut Rng) -> Outcome {
     let stall = one_of(rng, &[Stall::Never, Stall::Always, Stall::BeforeRestore, Stall::BeforeRestore]);
-    cluster.steps.push(format!("member {follower} misses writes, and its applier stalls: {stall:?}"));
+    cluster
+        .steps
+        .push(format!("{follower} misses writes, and its applier stalls: {stall:?}", follower = Name(follower)));
     (cluster.nodes[follower].stall, cluster.nodes[follower].held) = (stall, Some(Vec::new()));
     cluster.write(4)?;
     if rng.chance(1, 2) {
         let leader = cluster.leader()?;
-        cluster.steps.push(format!("member {leader} transfers its leadership"));
+        cluster.steps.push(format!("{leader} transfers its leadership", leader = Name(leader)));
         let target_id = cluster.nodes[3 - leader - follower].id.0;
         cluster.call(leader, Rpc::MoveLeader, &pb::MoveLeaderRequest { target_id })??;
     }
@@ -54,7 +57,7 @@ fn interrupt_snapshot(cluster: &mut TrialCluster, follower: usize, rng: &mut Rng
 
 /// A member that hears no leader must release its reads when they time out.
 fn read_without_leader(cluster: &mut TrialCluster, follower: usize) -> Outcome {
-    cluster.steps.push(format!("member {follower} receives reads, but no frames"));
+    cluster.steps.push(format!("{follower} receives reads, but no frames", follower = Name(follower)));
     cluster.nodes[follower].held = Some(Vec::new());
     for _ in 0..6 {
         cluster.process(follower).submit(Request::ReadIndex);
@@ -73,7 +76,9 @@ fn expire_during_delay(cluster: &mut TrialCluster, follower: usize, rng: &mut Rn
     let id = cluster.call(leader, Rpc::LeaseGrant, &pb::LeaseGrantRequest { id: 1, ttl: 3 })??.id;
     cluster.run_for(5 * SECOND / 2)?;
     if rng.chance(2, 3) {
-        cluster.steps.push(format!("a lease expires during a transfer to member {follower}, which is deaf"));
+        cluster
+            .steps
+            .push(format!("a lease expires during a transfer to {follower}, which is deaf", follower = Name(follower)));
         cluster.nodes[follower].held = Some(Vec::new());
         cluster.begin_call(leader, Rpc::MoveLeader, &pb::MoveLeaderRequest { target_id: cluster.nodes[follower].id.0 });
     } else {
@@ -94,7 +99,7 @@ fn expire_during_delay(cluster: &mut TrialCluster, follower: usize, rng: &mut Rn
 
 /// A member must start until its removal is committed, because the others may need it to commit that entry.
 fn restart_during_removal(cluster: &mut TrialCluster, member: usize) -> Outcome {
-    cluster.steps.push(format!("member {member} restarts once its log contains its removal"));
+    cluster.steps.push(format!("{member} restarts once its log contains its removal", member = Name(member)));
     let id = cluster.nodes[member].id;
     let lacks_member = |process: &Process| process.status().config.members().all(|(other, _)| other != id);
     cluster.begin_call(cluster.leader()?, Rpc::MemberRemove, &pb::MemberRemoveRequest { id: id.0 });

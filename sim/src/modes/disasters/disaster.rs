@@ -15,6 +15,7 @@ use super::cluster::{Disks, Stall, TIMEOUT, TrialCluster};
 use super::damage::Damage;
 use super::{Outcome, below};
 use crate::components::member::log_model::last_index;
+use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
 use crate::host::start::StartOptions;
 use crate::plan::addresses::peer_url;
@@ -75,7 +76,7 @@ pub(super) fn prepare(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome<(Vec
     let old = cluster.nodes.iter().map(|node| node.disks.copy()).collect();
     let lagging = (members >= 3 && rng.chance(1, 2)).then_some((cluster.leader()? + 1) % members);
     if let Some(member) = lagging {
-        cluster.steps.push(format!("member {member} misses the last writes"));
+        cluster.steps.push(format!("{member} misses the last writes", member = Name(member)));
         cluster.run_for(2 * cluster.knobs.heartbeat)?;
         cluster.stop(member)?;
     }
@@ -135,7 +136,11 @@ fn check_first_start(cluster: &mut TrialCluster, member: usize, damage: Option<D
         Some(Damage::StateMissing | Damage::StateCorrupt | Damage::RowMalformed) => handles_lost_state,
     };
     let started = process.map(|it| (&it.boot_result, it.is_state_lost(), it.status()));
-    require!(is_right, "member {member} reacts wrongly to its disks: refusal {refusal:?}, start {started:?}");
+    require!(
+        is_right,
+        "{member} reacts wrongly to its disks: refusal {refusal:?}, start {started:?}",
+        member = Name(member)
+    );
     Ok(())
 }
 
@@ -148,7 +153,11 @@ pub(super) fn try_start(
     let contents = |disks: &Disks| (wal::read(&mut disks.log.clone()).ok(), disks.state.inventory());
     let before = contents(&cluster.nodes[member].disks);
     let Err(error) = cluster.start(member, answer) else { return Ok(None) };
-    require!(contents(&cluster.nodes[member].disks) == before, "member {member} changes its data and fails: {error}");
+    require!(
+        contents(&cluster.nodes[member].disks) == before,
+        "{member} changes its data and fails: {error}",
+        member = Name(member)
+    );
     Ok(Some(error))
 }
 
@@ -161,7 +170,7 @@ fn supervise(cluster: &mut TrialCluster, timeout: Nanos, rng: &mut Rng) -> Outco
             let is_told = stateless.is_some_and(|own| cluster.processes().any(|other| other.excludes(own)));
             cluster.nodes[member].is_excluded |= is_told;
             if cluster.nodes[member].is_excluded {
-                cluster.steps.push(format!("member {member} is excluded"));
+                cluster.steps.push(format!("{member} is excluded", member = Name(member)));
                 cluster.stop(member)?;
             }
             if cluster.nodes[member].process.is_none() {
@@ -193,15 +202,19 @@ pub(super) fn restart(cluster: &mut TrialCluster, member: usize, rng: &mut Rng) 
     let has_crashed = log.take_crash();
     log.heal();
     if has_crashed {
-        cluster.steps.push(format!("member {member} loses power while it starts over"));
+        cluster.steps.push(format!("{member} loses power while it starts over", member = Name(member)));
         log.power_cut(rng);
         result = cluster.start(member, cluster.ask_members(member, true));
     }
     if result.is_ok() {
-        cluster.steps.push(format!("member {member} starts over"));
-        require!(2 * sound > cluster.nodes.len(), "member {member} gives up its data with {sound} sound peers");
+        cluster.steps.push(format!("{member} starts over", member = Name(member)));
+        require!(
+            2 * sound > cluster.nodes.len(),
+            "{member} gives up its data with {sound} sound peers",
+            member = Name(member)
+        );
         let state = cluster.process(member).status().recovery_state;
-        require!(state == RecoveryState::Recovering, "member {member} starts over as {state:?}");
+        require!(state == RecoveryState::Recovering, "{member} starts over as {state:?}", member = Name(member));
     }
     Ok(())
 }

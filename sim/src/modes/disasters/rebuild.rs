@@ -17,6 +17,7 @@ use super::disaster::{OBSERVATION, prepare, try_start};
 use super::{Outcome, backup, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
+use crate::devices::name::Name;
 use crate::plan::addresses::CLUSTER;
 use crate::plan::draw::one_of;
 
@@ -25,19 +26,23 @@ pub(super) fn from_survivor(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcom
     let (old, lagging) = prepare(cluster, rng)?;
     let survivors = cluster.nodes.iter().map(|node| summarize(&node.disks)).collect::<Outcome<Vec<_>>>()?;
     let member = choose(&survivors)?;
-    require!(Some(member) == (0..).find(|it| Some(*it) != lagging), "member {member} is chosen among {survivors:?}");
+    require!(
+        Some(member) == (0..).find(|it| Some(*it) != lagging),
+        "{member} is chosen among {survivors:?}",
+        member = Name(member)
+    );
     if let Some(first) = lagging {
         let order = [&survivors[first..], &survivors[..first]].concat();
         require!(choose(&order)? == 1, "the order decides the choice among {order:?}");
     }
     let Survivor { name, keys, .. } = &survivors[member];
-    let is_described = name.starts_with(&format!("m{member}")) && *keys == cluster.acknowledged.len() as u64;
-    require!(is_described, "member {member} is described as {name} with {keys} keys");
+    let is_described = name.starts_with(&Name(member).to_string()) && *keys == cluster.acknowledged.len() as u64;
+    require!(is_described, "{member} is described as {name} with {keys} keys", member = Name(member));
 
     // The flag has no effect on an empty member that is the only initial one.
     let damage = Some(Damage::draw(rng)).filter(|it| *it != Damage::Wiped || cluster.initial_members > 1);
     let intact = cluster.nodes[member].disks.copy();
-    cluster.steps.push(format!("member {member} forces a new cluster with damage {damage:?}"));
+    cluster.steps.push(format!("{member} forces a new cluster with damage {damage:?}", member = Name(member)));
     damage.inspect(|damage| damage.apply(&mut cluster.nodes[member].disks, &old[member], rng));
     if damage == Some(Damage::Wiped) && member < cluster.initial_members && rng.chance(1, 2) {
         cluster.start(member, None)?; // This leaves an empty log.
@@ -80,7 +85,7 @@ pub(super) fn from_survivor(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcom
 /// often the member restarts. After a start without the flag, the member must be able to survive another lost quorum.
 pub(super) fn with_leftover_flag(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     let start = |cluster: &mut TrialCluster, is_forced| {
-        cluster.steps.push(format!("member 0 starts {} the flag", if is_forced { "with" } else { "without" }));
+        cluster.steps.push(format!("{} starts {} the flag", Name(0), if is_forced { "with" } else { "without" }));
         cluster.forces_new_cluster = is_forced;
         let started = cluster.start(0, None);
         cluster.forces_new_cluster = false;
@@ -164,7 +169,7 @@ pub(super) fn from_backup(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome 
     let is_needed = rng.chance(1, 2);
     if is_needed {
         let failed = below(rng, majority);
-        cluster.steps.push(format!("member {failed} stops"));
+        cluster.steps.push(format!("{failed} stops", failed = Name(failed)));
         cluster.stop(failed)?;
         cluster.run_for(rng.below(OBSERVATION))?;
     }
@@ -184,13 +189,17 @@ pub(super) fn from_backup(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome 
 /// Checks that a member has not joined the cluster, and stops it.
 fn check_stays_out(cluster: &mut TrialCluster, member: usize) -> Outcome {
     let state = cluster.process(member).status().recovery_state;
-    require!(state == RecoveryState::Bootstrapping && !cluster.serves(member), "member {member} joins as {state:?}");
+    require!(
+        state == RecoveryState::Bootstrapping && !cluster.serves(member),
+        "{member} joins as {state:?}",
+        member = Name(member)
+    );
     cluster.stop(member)
 }
 
 /// Replaces a member's data by the imported `rows`, and starts it.
 fn restore(cluster: &mut TrialCluster, member: usize, rows: &MemRows, rng: &mut Rng) -> Outcome {
-    cluster.steps.push(format!("member {member} is restored"));
+    cluster.steps.push(format!("{member} is restored", member = Name(member)));
     let voters = cluster.nodes.iter().map(|node| node.id).collect();
     let node = &mut cluster.nodes[member];
     node.disks.log = write_restored(node.id, voters, rows, &mut node.disks.state, rng)?;

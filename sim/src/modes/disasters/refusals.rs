@@ -16,6 +16,7 @@ use quorate_member::service::write_reply_too_large;
 use super::cluster::{TIMEOUT, TrialCluster};
 use super::disaster::{restart, try_start};
 use super::{Outcome, below};
+use crate::devices::name::Name;
 use crate::devices::time::MILLI;
 use crate::env::member::Process;
 
@@ -33,7 +34,7 @@ fn check_rot_without_helpers(cluster: &mut TrialCluster, rng: &mut Rng) -> Outco
     cluster.bootstrap(1 + below(rng, 2))?;
     cluster.write(1)?;
     let member = below(rng, cluster.nodes.len());
-    cluster.steps.push(format!("member {member} finds bit rot"));
+    cluster.steps.push(format!("{member} finds bit rot", member = Name(member)));
     cluster.process(member).report_damage();
     let id = cluster.nodes[member].id;
     check_corrupt_alarm(cluster, id, &format!("memberID:{} alarm:CORRUPT", id.0))?;
@@ -50,10 +51,10 @@ fn check_rot_during_removal(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcom
     let rotten = (id, cluster.process(member).replica().raft().identity().incarnation);
     for finds_rot in [is_found_first, !is_found_first] {
         if finds_rot {
-            cluster.steps.push(format!("member {member} finds bit rot"));
+            cluster.steps.push(format!("{member} finds bit rot", member = Name(member)));
             cluster.process(member).report_damage();
         } else {
-            cluster.steps.push("member 2 is removed".into());
+            cluster.steps.push(format!("{} is removed", Name(2)));
             cluster.begin_call(1 - member, Rpc::MemberRemove, &pb::MemberRemoveRequest { id: leaving.0 });
         }
         cluster.run_for(rng.below(if is_found_first { 600 } else { 100 }) * MILLI)?;
@@ -94,10 +95,10 @@ fn supervise(
 ) -> Outcome<bool> {
     cluster.run_until(TIMEOUT, |it| is_done(it) || it.nodes[member].is_excluded)?;
     if cluster.nodes[member].is_excluded {
-        cluster.steps.push(format!("member {member} is excluded"));
+        cluster.steps.push(format!("{member} is excluded", member = Name(member)));
         cluster.stop(member)?;
         restart(cluster, member, rng)?;
-        suspect_unless!(cluster.nodes[member].process.is_some(), "member {member} does not start over");
+        suspect_unless!(cluster.nodes[member].process.is_some(), "{member} does not start over", member = Name(member));
     }
     cluster.run_until(TIMEOUT, is_done)
 }
@@ -119,11 +120,11 @@ fn check_corrupt_alarm(cluster: &mut TrialCluster, id: NodeId, text: &str) -> Ou
     require!(cluster.run_until(TIMEOUT, is_raised)?, "{alarm:?} is not the only alarm of all members");
     for member in 0..cluster.nodes.len() {
         let answer = cluster.put(member)?;
-        require!(answer == Err(Error::Corrupt.into()), "member {member} answers a put with {answer:?}");
+        require!(answer == Err(Error::Corrupt.into()), "{member} answers a put with {answer:?}", member = Name(member));
         let errors = cluster.call(member, Rpc::Status, &pb::StatusRequest {})??.errors;
-        require!(errors == [text], "member {member} reports the errors {errors:?}");
+        require!(errors == [text], "{member} reports the errors {errors:?}", member = Name(member));
         let is_unhealthy = own_alarms(&cluster.process(member).server_state()).eq([pb::AlarmType::Corrupt]);
-        require!(is_unhealthy, "the health check of member {member} ignores the alarm");
+        require!(is_unhealthy, "the health check of {member} ignores the alarm", member = Name(member));
     }
     Ok(())
 }

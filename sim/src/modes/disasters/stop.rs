@@ -6,6 +6,7 @@ use quorate_member::lifecycle::{Gate, Phase, StreamKind, admission_timeout};
 
 use super::cluster::{TIMEOUT, TrialCluster};
 use super::{Outcome, below};
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::plan::draw::one_of;
 
@@ -51,6 +52,6 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
 fn time(cluster: &mut TrialCluster, member: usize, holds: impl Fn(Gate) -> bool) -> Outcome<Nanos> {
     let began = cluster.now;
     let has_changed = cluster.run_until(TIMEOUT, |it| it.nodes[member].process.iter().all(|it| !holds(it.gate())))?;
-    suspect_unless!(has_changed, "member {member} stays at {:?}", cluster.process(member).gate());
+    suspect_unless!(has_changed, "{member} stays at {:?}", cluster.process(member).gate(), member = Name(member));
     Ok(cluster.now - began)
 }

@@ -18,6 +18,7 @@ use quorate_member::status::{Code, Status};
 use self::model::{Model, Put};
 use super::cluster::{Stall, TIMEOUT, TrialCluster};
 use super::{Outcome, backup, below};
+use crate::devices::name::Name;
 use crate::env::member::Process;
 use crate::plan::draw::one_of;
 
@@ -86,14 +87,16 @@ impl Trial<'_> {
         match self.rng.below(12) {
             0 => self.restart()?,
             1 => {
-                self.cluster.steps.push(format!("member {follower} misses changes, and may need a snapshot"));
+                self.cluster
+                    .steps
+                    .push(format!("{follower} misses changes, and may need a snapshot", follower = Name(follower)));
                 self.cluster.stop(follower)?;
                 (0..5).try_for_each(|_| self.change(leader))?;
                 self.cluster.start(follower, None)?;
                 self.cluster.await_serving()?;
             }
             2 | 3 => {
-                self.cluster.steps.push(format!("the applier of member {follower} stalls"));
+                self.cluster.steps.push(format!("the applier of {follower} stalls", follower = Name(follower)));
                 self.cluster.nodes[follower].stall = Stall::Always;
                 return (0..2).try_for_each(|_| self.change(leader));
             }
@@ -105,7 +108,7 @@ impl Trial<'_> {
 
     fn restart(&mut self) -> Outcome {
         let member = below(self.rng, MEMBERS);
-        self.cluster.steps.push(format!("member {member} restarts"));
+        self.cluster.steps.push(format!("{member} restarts", member = Name(member)));
         self.cluster.stop(member)?;
         self.cluster.start(member, None)?;
         self.cluster.await_serving()
@@ -255,10 +258,19 @@ impl Trial<'_> {
         for quota in self.cluster.call(member, Rpc::ListQuotas, &ListQuotasRequest {})??.quotas {
             let rule = (String::from_utf8(quota.prefix.to_vec())?, quota.each);
             let expected = [self.model.highest_usage(&rule), self.model.usage(&rule, str::from_utf8(&quota.largest)?)];
-            require!(expected == [quota.used_bytes; 2], "member {member} reports {quota:?}, not {expected:?} bytes");
+            require!(
+                expected == [quota.used_bytes; 2],
+                "{member} reports {quota:?}, not {expected:?} bytes",
+                member = Name(member)
+            );
             found.insert(rule, quota.limit_bytes);
         }
-        require!(found == self.model.rules, "member {member} has the rules {found:?}, not {:?}", self.model.rules);
+        require!(
+            found == self.model.rules,
+            "{member} has the rules {found:?}, not {:?}",
+            self.model.rules,
+            member = Name(member)
+        );
         Ok(())
     }
 }

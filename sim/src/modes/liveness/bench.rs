@@ -140,7 +140,7 @@ impl Bench {
 
     /// Adds a fault to the report and the trace.
     pub(super) fn note(&mut self, fault: String) {
-        self.world.env.trace.event(self.now, Kind::Fault, 0, 0, &[], || fault.clone());
+        self.world.env.trace.event(self.now, Kind::Cluster, 0, 0, &[], || fault.clone());
         let text = format!("arranges this: {fault}");
         self.world.env.recorder.note(self.now, || TimelineEvent::Fault { text, members: 0, until: self.now });
         self.faults.push(fault);

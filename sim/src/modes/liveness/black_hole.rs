@@ -4,6 +4,7 @@ use quorate_core::Ttl;
 use quorate_jepsen::history::{Op, Response};
 
 use super::bench::{Bench, request};
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, SECOND};
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::draw::one_of;
@@ -23,7 +24,7 @@ pub(super) fn around_leader(bench: &mut Bench) -> Verdict {
     for other in bench.healthy.clone() {
         for (from, to) in outgoing.then_some((leader, other)).into_iter().chain(incoming.then_some((other, leader))) {
             bench.world.env.network.set_black_hole(from, to, Some(1_400));
-            bench.note(format!("the link from {from} to {to} drops large packets"));
+            bench.note(format!("the link from {from} to {to} drops large packets", from = Name(from), to = Name(to)));
         }
     }
     let bytes = one_of(&mut bench.rng, &[8_000, 100_000]);
@@ -42,7 +43,8 @@ pub(super) fn around_leader(bench: &mut Bench) -> Verdict {
         // A client with a TTL of 5 s renews after a third of it.
         let deadline = bench.now + 3 * SECOND;
         if bench.call(leader, RequestKind::KeepAlive(lease.id))?.is_none() || bench.now > deadline {
-            return Err(Oracle::Liveness.suspicion(format!("member {leader} has not renewed a lease within 3 s")));
+            return Err(Oracle::Liveness
+                .suspicion(format!("{leader} has not renewed a lease within 3 s", leader = Name(leader))));
         }
         bench.sleep(700 * MILLI)?;
     }

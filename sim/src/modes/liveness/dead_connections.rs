@@ -4,6 +4,7 @@ use quorate_jepsen::history::Op;
 use quorate_member::peer::link::Kind;
 
 use super::bench::{Bench, request};
+use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::draw::one_of;
@@ -51,7 +52,8 @@ fn write_everywhere(bench: &mut Bench, time_max: Nanos) -> Verdict {
     for member in bench.healthy.clone() {
         let put = bench.put("firewall", 200);
         if bench.call(member, request(Op::Put(put)))?.is_none() || bench.now > began + time_max {
-            let text = format!("member {member} has not completed a write within {} ms", time_max / MILLI);
+            let text =
+                format!("{member} has not completed a write within {} ms", time_max / MILLI, member = Name(member));
             return Err(Oracle::Liveness.suspicion(text));
         }
     }

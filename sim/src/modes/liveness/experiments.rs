@@ -4,6 +4,7 @@ use quorate_core::knob::Knob;
 
 use super::bench::Bench;
 use super::flood::{CLIENTS, LOAD, VALUE_BYTES};
+use crate::devices::name::Name;
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::modes::report::Recording;
@@ -40,9 +41,11 @@ pub(super) fn unequal_links(bench: &mut Bench) -> Verdict {
     }
     let last = bench.leader()?;
     if uplinks[last] < uplinks[first] {
-        return Err(
-            Oracle::Liveness.suspicion(format!("member {last} leads, although member {first} has a faster uplink"))
-        );
+        return Err(Oracle::Liveness.suspicion(format!(
+            "{last} leads, although {first} has a faster uplink",
+            last = Name(last),
+            first = Name(first)
+        )));
     }
     bench.check_elections(term, elections_max)
 }
@@ -62,7 +65,11 @@ fn run_load(bench: &mut Bench) -> Result<Vec<u64>, Violation> {
         let network = &mut bench.world.env.network;
         network.limit_uplink(member, Some(uplink));
         network.degrade(LinkSelector { from: Some(member), to: None }, Quality { delay_min, ..Quality::PERFECT });
-        bench.note(format!("member {member} can send {uplink} bytes/s, with {} ms of delay", delay_min / MILLI));
+        bench.note(format!(
+            "{member} can send {uplink} bytes/s, with {} ms of delay",
+            delay_min / MILLI,
+            member = Name(member)
+        ));
     }
     bench.flood.in_flight = one_of(&mut bench.rng, &[None, None, Some(4), Some(10), Some(CLIENTS)]);
     bench.note(

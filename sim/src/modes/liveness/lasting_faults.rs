@@ -2,6 +2,7 @@
 
 use super::bench::Bench;
 use super::{services, slow_links};
+use crate::devices::name::{Name, names};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::member::Process;
 use crate::nemesis::stragglers::{self, HUNG};
@@ -23,7 +24,11 @@ pub(super) fn faulty_minority(bench: &mut Bench) -> Verdict {
         faulty.push(if takes_leader { leader } else { one_of(&mut bench.rng, &bench.healthy) });
         bench.healthy.retain(|member| !faulty.contains(member));
     }
-    bench.note(format!("member {leader} leads, and members {:?} stay healthy", bench.healthy));
+    bench.note(format!(
+        "{leader} leads, and {} stay healthy",
+        names(bench.healthy.iter().copied()),
+        leader = Name(leader)
+    ));
     for &member in &faulty {
         let (has_slow_device, has_bad_links) = one_of(&mut bench.rng, &[(true, false), (true, true), (false, true)]);
         if has_slow_device {
@@ -57,7 +62,7 @@ fn check_successor(bench: &mut Bench) -> Verdict {
     if machine.sync_delay.max(machine.apply_delay) < HUNG {
         return Ok(());
     }
-    Err(Oracle::Liveness.suspicion(format!("member {leader} has become the leader, although it hangs")))
+    Err(Oracle::Liveness.suspicion(format!("{leader} has become the leader, although it hangs", leader = Name(leader))))
 }
 
 /// If all members are equally slow, no other leader would be better, so there must be no election.
@@ -80,7 +85,7 @@ fn impair_link(bench: &mut Bench, from: usize, to: usize) {
     match bench.rng.below(4) {
         0 => {
             bench.world.env.network.cut(from, to);
-            bench.note(format!("the link from {from} to {to} is cut"));
+            bench.note(format!("the link from {from} to {to} is cut", from = Name(from), to = Name(to)));
         }
         1 => {
             let bandwidth = one_of(&mut bench.rng, &[8_000, 125_000]);

@@ -8,6 +8,7 @@ use quorate_jepsen::history::{Op, Response};
 use super::bench::{Bench, request};
 use super::flood::{LOAD, VALUE_BYTES};
 use super::{experiments, flood, slow_links};
+use crate::devices::name::{Name, names};
 use crate::devices::network::Network;
 use crate::devices::time::{Nanos, SECOND};
 use crate::nemesis::stragglers;
@@ -25,7 +26,7 @@ fn choke(bench: &mut Bench, members: &[usize]) -> u64 {
     let rate = LOAD * one_of(&mut bench.rng, &[40, 55, 70]) / 100;
     let uplink = rate * (bench.world.env.setup.members as u64 - 1);
     members.iter().for_each(|member| bench.world.env.network.limit_uplink(*member, Some(uplink)));
-    bench.note(format!("members {members:?} can send {uplink} bytes/s, and clients write {LOAD}"));
+    bench.note(format!("{} can send {uplink} bytes/s, and clients write {LOAD}", names(members.iter().copied())));
     bench.flood.value_bytes = Some(VALUE_BYTES);
     rate
 }
@@ -139,7 +140,7 @@ fn overloaded(bench: &mut Bench) -> Verdict {
 fn favourite(bench: &mut Bench) -> Verdict {
     let favourite = (bench.leader()? + 1) % bench.healthy.len();
     bench.world.env.with_process(bench.now, favourite, |process| process.set_leader_priority(1));
-    bench.note(format!("member {favourite} has a priority"));
+    bench.note(format!("{favourite} has a priority", favourite = Name(favourite)));
     bench.flood.value_bytes = Some(0);
     let take_over = |it: &mut Bench| await_leader(it, "the favourite's return", 55 * SECOND, |at| at == favourite);
     without_failures(bench, "around the first handover", take_over)?;
@@ -148,7 +149,7 @@ fn favourite(bench: &mut Bench) -> Verdict {
     let is_cut_off = bench.rng.chance(1, 3);
     if is_cut_off {
         bench.world.env.for_each_crossing_link(1 << favourite, Network::cut);
-        bench.note(format!("member {favourite} is cut off"));
+        bench.note(format!("{favourite} is cut off", favourite = Name(favourite)));
     } else if bench.rng.chance(1, 2) {
         choke(bench, &[favourite]);
     } else {

@@ -5,6 +5,7 @@ use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_jepsen::history::Op;
 
 use super::bench::{Bench, request};
+use crate::devices::name::Name;
 use crate::devices::network::{LinkSelector, Network, Quality};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::oracles::{Oracle, Verdict};
@@ -24,7 +25,12 @@ pub(super) fn throttle(bench: &mut Bench, from: usize, to: usize, bandwidth: u64
     let delay_min = one_of(&mut bench.rng, &[0, 20 * MILLI, 100 * MILLI]);
     let links = LinkSelector { from: Some(from), to: Some(to) };
     bench.world.env.network.degrade(links, Quality { bandwidth, delay_min, ..Quality::PERFECT });
-    bench.note(format!("the link from {from} to {to} has {bandwidth} bytes/s and {} ms of delay", delay_min / MILLI));
+    bench.note(format!(
+        "the link from {from} to {to} has {bandwidth} bytes/s and {} ms of delay",
+        delay_min / MILLI,
+        from = Name(from),
+        to = Name(to)
+    ));
 }
 
 /// A follower that was cut off catches up over a slow link. The seed's log retention decides whether it needs a
@@ -110,7 +116,11 @@ impl Transfer {
             for ((from, to), before) in links(it).zip(&carried) {
                 let sent = it.world.env.network.accepted_bytes(from, to) - before;
                 if sent > bytes_max {
-                    let text = format!("member {from} has sent {sent} bytes to {to}, for {data_bytes} bytes of data");
+                    let text = format!(
+                        "{from} has sent {sent} bytes to {to}, for {data_bytes} bytes of data",
+                        from = Name(from),
+                        to = Name(to)
+                    );
                     return Err(Oracle::Replication.suspicion(text));
                 }
             }

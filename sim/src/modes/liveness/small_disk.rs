@@ -5,6 +5,7 @@ use quorate_core::replica::space::{Measurement, Room};
 use quorate_member::signals::{Condition, Signals};
 
 use super::bench::{Bench, PROGRESS_TIME_MAX};
+use crate::devices::name::Name;
 use crate::devices::time::SECOND;
 use crate::devices::volume::MIB;
 use crate::env::machine::CrashKind;
@@ -46,7 +47,11 @@ pub(super) fn rebuilt(bench: &mut Bench) -> Verdict {
     let victim = one_of(&mut bench.rng, &members);
     // The rebuild begins after about 11 s.
     let mut power_cut = Some(bench.now + 10 * SECOND + bench.rng.below(4 * SECOND));
-    bench.note(format!("member {small} has no room for a second copy, and member {victim} loses power"));
+    bench.note(format!(
+        "{small} has no room for a second copy, and {victim} loses power",
+        small = Name(small),
+        victim = Name(victim)
+    ));
     let is_well = |process: &Process| {
         process.identity().incarnation != former
             && process.status().recovery_state == RecoveryState::Normal
@@ -68,7 +73,10 @@ pub(super) fn rebuilt(bench: &mut Bench) -> Verdict {
         }
         for member in &members {
             if env.machines[*member].process.as_ref().is_some_and(shows_alarm) {
-                let text = format!("member {member} serves, but shows an alarm for a rebuild that only makes room");
+                let text = format!(
+                    "{member} serves, but shows an alarm for a rebuild that only makes room",
+                    member = Name(*member)
+                );
                 return Err(Oracle::Liveness.suspicion(text));
             }
         }

@@ -10,6 +10,7 @@ use quorate_core::{LogIndex, NodeId};
 use quorate_member::archive::{Action, Request, holds_data};
 
 use super::Checked;
+use crate::devices::name::Name;
 use crate::plan::swarm::archive::ArchiveSetup;
 
 #[derive(Default)]
@@ -76,8 +77,12 @@ impl Owed {
     pub(crate) fn check_puts(&self, member: usize, policy: &Policy, sent: &[Request]) -> Checked {
         if sent.iter().any(|request| matches!(&request.action, Action::Put(name, _) if holds_data(name))) {
             let keys = &policy.recipients;
-            require!(!self.is_encrypted || !keys.is_empty(), "member {member} uploads plaintext");
-            require!(self.recipients.as_ref().is_none_or(|it| it == keys), "member {member} encrypts for {keys:?}");
+            require!(!self.is_encrypted || !keys.is_empty(), "{member} uploads plaintext", member = Name(member));
+            require!(
+                self.recipients.as_ref().is_none_or(|it| it == keys),
+                "{member} encrypts for {keys:?}",
+                member = Name(member)
+            );
         }
         Ok(())
     }

@@ -22,6 +22,9 @@ use crate::plan::workload::background_task::{BackgroundTask, alarmed, listed, wi
 use crate::plan::workload::client::ClientRequest;
 use crate::plan::workload::credentials::{ROOT, ROOT_CERTIFICATE};
 
+/// The reason that a check gives for a stale read.
+pub(super) const STALE: &str = "its state is older than the request";
+
 /// The range of states from which a call may have been answered. Each check returns the reason why an answer is wrong,
 /// and `audit.rs` adds the call's details to make a violation.
 pub(super) struct Window<'a> {
@@ -148,7 +151,7 @@ impl Window<'_> {
     /// Checks that the answering state includes every entry that was committed when the request arrived.
     fn check_not_stale(&self) -> Result<(), String> {
         if self.applied < self.arrival.committed {
-            return Err("it was answered from a state that is older than the request".into());
+            return Err(STALE.into());
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use quorate_core::{Blob, LogIndex, Revision, v2};
 use quorate_jepsen::model::Change;
 
 use super::{Oracle, Reference, Verdict};
+use crate::devices::name::Name;
 
 /// How many rows there are of a kind. The kinds are the first bytes of their keys (`core/src/store/rows.rs`); a revision
 /// distinguishes the rows of changes and of values.
@@ -43,8 +44,10 @@ impl Reference {
         }
         let expected = self.logical_bytes();
         if logical_bytes != expected {
-            let text =
-                format!("member {member} counts {logical_bytes} logical bytes after {at}, the state has {expected}");
+            let text = format!(
+                "{member} counts {logical_bytes} logical bytes after {at}, the state has {expected}",
+                member = Name(member)
+            );
             return Err(Oracle::Rows.violation(text));
         }
         let (found, expected) = (count(rows), self.expected_rows());
@@ -53,10 +56,11 @@ impl Reference {
         let Some(kind @ (tag, revision)) = differs else { return Ok(()) };
         let number = |counts: &Counts| counts.get(&kind).copied().unwrap_or_default();
         let text = format!(
-            "member {member} stores {} rows of kind {tag:02x} at revision {revision} after {at}, compacted at {}; the state has {}",
+            "{member} stores {} rows of kind {tag:02x} at revision {revision} after {at}, compacted at {}; the state has {}",
             number(&found),
             self.model.compacted(),
-            number(&expected)
+            number(&expected),
+            member = Name(member)
         );
         Err(Oracle::Rows.violation(text))
     }

@@ -1,6 +1,7 @@
 //! The requests of v2 clients, and their HTTP form. All nodes are in one small tree, so that requests conflict.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use quorate_core::rng::Rng;
 use quorate_member::v2::Request;
@@ -76,6 +77,15 @@ pub(crate) struct Watch {
 
 /// The value and the modified index that each key had when a client last saw it.
 pub(crate) type Known = BTreeMap<String, (String, u64)>;
+
+impl fmt::Display for Op {
+    /// Formats the request as its method, path and parameters, such as `PUT /v2/keys/t/a value=7&ttl=2`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Request { method, path, query, body, .. } = self.request(0);
+        let text = format!("{method} {path} {query}{}", String::from_utf8_lossy(&body));
+        f.write_str(text.trim_end())
+    }
+}
 
 impl Op {
     /// Draws the read or the write with this number.

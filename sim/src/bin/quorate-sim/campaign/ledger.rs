@@ -86,7 +86,7 @@ impl Ledger {
         out: &mut impl io::Write,
     ) -> io::Result<()> {
         let page = self.page_path(setup.seed);
-        match single::write_page(replay.scheduler, &setup.clone(), &[], &page) {
+        match single::write_page(replay.scheduler, &setup.clone(), &page) {
             Ok(()) => writeln!(out, "report: {}", page.display())?,
             // The failed seed matters more than its report, so keep the exit code and the last line.
             Err(error) => eprintln!("quorate-sim: {error:#}"),

@@ -98,6 +98,6 @@ impl Explanation {
         };
         self.violation = violation.clone();
         self.story = story(timeline, plan.duration, *at, STORY_LINES_MAX);
-        directory.write(directory::REPORT, page(scheduler, plan, run, timeline, &[]))
+        directory.write(directory::REPORT, page(scheduler, plan, run, timeline))
     }
 }

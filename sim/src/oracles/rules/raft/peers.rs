@@ -7,7 +7,7 @@ use quorate_core::{Incarnation, Instant, LogIndex, NodeId};
 
 use super::flow::Flow;
 use super::step::{Step, is_quorum};
-use crate::oracles::rules::{Check, require};
+use crate::oracles::rules::require;
 
 /// One incarnation of a follower.
 #[derive(Clone, Debug, Default)]

@@ -9,7 +9,6 @@ use quorate_core::raft::restored::is_placeholder;
 use quorate_core::{Incarnation, LogIndex, NodeId};
 
 use super::step::Step;
-use crate::oracles::rules::{Check, require};
 
 /// A bootstrap reply carries the sender's name for its receiver in the term, without this many low bits.
 pub(super) const NAME_SHIFT: u32 = 2;

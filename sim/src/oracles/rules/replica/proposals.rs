@@ -10,7 +10,6 @@ use quorate_core::replica::{PeerMessage, Replica};
 use quorate_core::{Instant, NodeId, RequestId, raft};
 
 use super::{RaftStep, Step, command, leads, remote_leader};
-use crate::oracles::rules::{Check, require};
 
 /// The longest time for which a leader collects a batch.
 const BATCH_TIME: Duration = Duration::from_millis(5);

@@ -12,7 +12,6 @@ use quorate_core::{Blob, Instant, LogIndex, NodeId};
 
 use super::RaftStep;
 use super::proposals::is_write;
-use crate::oracles::rules::{Check, require};
 
 /// A leader may drop entries that a proposer needs once it has committed this many bytes of commands. The real limit
 /// also counts an overhead for each entry, and is at least twice as high.
