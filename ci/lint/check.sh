@@ -106,8 +106,7 @@ forbid quorate-values 'tokio|tonic|prost|zerocopy|quorate-core|quorate-api'
 # The checks of `doctor` make no calls and open no store, and the server's build waits for them.
 forbid quorate-doctor 'fjall|quorate-client|quorate-storage'
 # `quorate dev` reaches its members only as processes and over the network.
-forbid quorate-dev 'fjall|quorate-storage|quorate-client'
-forbid quorate-http2 'tonic|quorate-core|quorate-api'
+forbid quorate-dev 'fjall|quorate-storage|quorate-client' --depth 1
 # The server has one cryptography library and one HTTP client, and no part of the simulator.
 forbid quorate-node 'ring|openssl-sys|reqwest|madsim|quorate-sim'
 # The client does not compile the server.

@@ -1,9 +1,13 @@
-//! The `quorate` binary. See [`quorate_server::program`].
+//! The `quorate` binary. It runs a member, a proxy or `quorate dev`.
 
 use std::process::ExitCode;
 
 use quorate_allocator::Allocator;
+use quorate_dev::Inherited;
+use quorate_server::program::{self, entry_point};
+use quorate_server::proxy;
 use quorate_system::memory::{self, Memory};
+use quorate_system::platform;
 
 /// A put allocates in one thread and frees in another; the system's allocator spends a sixth of its CPU on that.
 #[global_allocator]
@@ -15,5 +19,15 @@ fn main() -> ExitCode {
         quorate_allocator::release_promptly(memory::limit_bytes().unwrap_or(u64::MAX));
     }
     quorate_system::heap::set_collector(quorate_allocator::collect);
-    quorate_server::program::main()
+    if let Some(code) = entry_point::run() {
+        return code;
+    }
+    let inherited = Inherited::read();
+    // An idle member's heap is small and scattered, so huge pages would quadruple its memory use.
+    platform::set_huge_pages_disabled(true);
+    let args = match program::args() {
+        Ok(args) => args,
+        Err(code) => return code,
+    };
+    quorate_dev::run(&args, &inherited).or_else(|| proxy::run(&args)).unwrap_or_else(|| program::run_member(&args))
 }

@@ -18,9 +18,10 @@ mod network;
 mod options;
 mod ports;
 mod process;
+#[cfg(test)]
+mod reference;
 mod routes;
 mod scratch;
-mod server;
 mod signals;
 mod supervisor;
 mod tls;
@@ -33,6 +34,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal::{SIGINT, SIGTERM};
+use quorate_server::console;
 use quorate_system::signals::end_by;
 use quorate_system::task;
 use tokio::signal::unix::{Signal, SignalKind};
@@ -41,11 +43,9 @@ use self::chaos::{Injector, Relay, Timeline};
 use self::cluster::Cluster;
 use self::data_dir::DataDir;
 pub use self::inherited::Inherited;
-pub use self::options::FLAGS;
 use self::options::{Invocation, Options, help};
 use self::ports::Ports;
 use self::scratch::Scratch;
-pub use self::server::Server;
 use self::signals::Signals;
 use self::tls::Tls;
 
@@ -74,8 +74,7 @@ enum DevError {
 }
 
 /// Runs `quorate dev` or one of its hidden subcommands. Returns `None` for other `args`, which exclude the program name.
-pub fn run(args: &[String], inherited: &Inherited, server: Server) -> Option<ExitCode> {
-    server.install();
+pub fn run(args: &[String], inherited: &Inherited) -> Option<ExitCode> {
     if let Err(error) = process::exit_with_parent() {
         print_error(error);
         return Some(ExitCode::FAILURE);
@@ -210,7 +209,7 @@ fn start(options: &Options, timeline: Arc<Mutex<Timeline>>, print: Printer) -> R
     let injector = Injector::new(&cluster, relay, timeline, options.plan.clone());
 
     let routes = routes::router(&cluster, &injector, print, options.tls == Some(tls::Mode::Mutual));
-    task::spawn((Server::get().serve_console)(console.listener, routes));
+    task::spawn(console::serve_playground(console.listener, routes));
     Ok(Started { cluster, injector, tls, console_port: console.port, is_new })
 }
 

@@ -23,7 +23,7 @@ const PORT_MAX: u16 = u16::MAX - 6 * PORT_STEP;
 
 /// The flags of `quorate dev`. After a change, regenerate `docs/reference/server-flags.md`.
 #[rustfmt::skip]
-pub const FLAGS: &[Flag] = &[
+pub(crate) const FLAGS: &[Flag] = &[
     Flag::uint("members", "3",
         "The number of members: 1, 3, 5 or 7."),
     Flag::string("data-dir", "",

@@ -18,7 +18,7 @@ mod legacy;
 mod memory_budget;
 mod memory_limit;
 mod protection;
-pub(crate) mod table;
+pub mod table;
 mod tls;
 mod yaml;
 

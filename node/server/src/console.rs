@@ -22,11 +22,22 @@ use futures_util::future::{BoxFuture, ready};
 use quorate_core::rows::Rows;
 use quorate_doctor::archive::Policy;
 use quorate_member::status::Status;
+use tokio::net::TcpListener;
 
 use crate::config::MemoryBudget;
 use crate::grpc::{Caller, Resources, Server};
-use crate::listener::browser::{self, ClientUrls};
-use crate::listener::{Routes, fallback, not_found};
+use crate::listener::browser::{self, ClientUrls, Guard};
+use crate::listener::{self, Routes, Security, Tuning, fallback, not_found};
+use crate::task;
+
+/// The console's style sheets, for other pages in its design.
+pub const STYLE: &str = concat!(
+    include_str!("console/page/theme.css"),
+    include_str!("console/page/controls.css"),
+    include_str!("console/page/views.css"),
+);
+/// The console's logo, as SVG.
+pub const LOGO: &str = include_str!("console/page/logo.svg");
 
 /// The future of [`doctor::policy`].
 type PolicyRead = BoxFuture<'static, Result<Policy, Status>>;
@@ -69,8 +80,14 @@ pub(crate) fn member_routes<S: Rows + Send + Sync + 'static>(
     Routes { http2: site.serve(routes.http2), http1: site.serve(routes.http1) }
 }
 
-/// Adds the console to `routes`, which are the playground and the relay of `quorate dev`.
-pub(crate) fn playground_router(routes: Router) -> Router {
+/// Serves the console with `routes`, which are the playground and the relay of `quorate dev`. It protects both from other
+/// web sites.
+pub fn serve_playground(listener: TcpListener, routes: Router) -> task::Boxed {
+    let security = Security::new(None, true, false).guarded_by(Guard::of_playground());
+    listener::serve(listener, security, Tuning::default(), playground_router(routes))
+}
+
+fn playground_router(routes: Router) -> Router {
     let site = Arc::new(Site {
         has_playground: true,
         client_urls: Arc::new(Vec::new),

@@ -46,7 +46,7 @@ use crate::telemetry::metrics::refusals::Limit;
 const JSON_FACTOR_MAX: usize = 4;
 
 /// Converts the first JSON value in `text` to the protobuf request of `rpc`. Returns `None` if it is malformed.
-pub(crate) fn to_protobuf(rpc: Rpc, text: &[u8]) -> Option<Bytes> {
+pub fn to_protobuf(rpc: Rpc, text: &[u8]) -> Option<Bytes> {
     json::decode(&METHODS.get(rpc.row().json_paths.first()?)?.input(), text).ok()
 }
 

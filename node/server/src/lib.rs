@@ -1,6 +1,6 @@
 //! The Quorate server. It runs the member logic of `quorate-member` on threads, sockets and the disk.
 //!
-//! Start reading at [`program`], which is the `quorate` binary, or at [`launch`], which starts a member in the current process.
+//! Start reading at [`program`], which runs a member or a proxy as a process, or at [`launch`], which starts a member in the current process.
 //! Each module imports only from the rows below its own:
 //!
 //! | modules | purpose |
@@ -11,12 +11,13 @@
 //! | `archive` | the thread that uploads the continuous backup |
 //! | `v2` | etcd's v2 API |
 //! | [`peer`] | discover other members, join them and exchange Raft messages |
-//! | `console` | the web console |
+//! | [`console`] | the web console |
 //! | [`http`] | health checks, metrics and debug pages |
-//! | [`grpc`], `json_gateway` | etcd's API, over gRPC and as JSON |
+//! | [`grpc`], [`json_gateway`] | etcd's API, over gRPC and as JSON |
 //! | [`runtime`] | the threads that run the driver, the log writer and the applier |
 //! | `migration` | the progress of a migration from a running etcd |
 //! | [`listener`], [`auth`], [`telemetry`] | connections; passwords and tokens; logs, metrics and traces |
+//! | [`http2`] | frames, header compression and the prefix of a gRPC message |
 
 // `println!` and `eprintln!` panic on a closed pipe.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
@@ -28,10 +29,11 @@ const _: () = assert!(!quorate_core::reach::COUNTED, "a server is never built wi
 mod archive;
 pub mod auth;
 pub mod config;
-mod console;
+pub mod console;
 pub mod grpc;
 pub mod http;
-mod json_gateway;
+pub mod http2;
+pub mod json_gateway;
 pub mod launch;
 pub mod listener;
 mod migration;

@@ -40,7 +40,6 @@ use futures_util::future::OptionFuture;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use pin_project_lite::pin_project;
-use quorate_http2::frame;
 use quorate_member::budget::Client;
 use quorate_member::lifecycle::Gate;
 use quorate_member::memory::{Hold, Holdings};
@@ -64,6 +63,7 @@ pub use self::socket::{Listener, RemoteAddress};
 use self::streams::Streams;
 pub(crate) use self::streams::{after_neighbours, has_neighbours, spawn_neighbour};
 pub(crate) use self::upgrade::Successor;
+use crate::http2::frame;
 use crate::task;
 use crate::telemetry::metrics::refusals::Limit;
 

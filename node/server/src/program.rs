@@ -1,14 +1,12 @@
-//! The `quorate` program. It parses the command line, runs a member with [`launch`], and handles signals.
+//! A member as a process. It parses the command line, runs a member with [`launch`], and handles signals.
 
-mod dev;
-mod entry_point;
+pub mod entry_point;
 mod failure;
 mod next_step;
-#[cfg(test)]
-mod reference;
 mod units;
 mod usage;
 
+use std::fmt::Display;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -29,35 +27,32 @@ use crate::config::{CommandLine, FLAGS_TEXT, MemberConfig};
 use crate::launch::{self, Running};
 use crate::telemetry::logging;
 use crate::terminal::{is_called_etcd, print, print_error};
-use crate::{http, proxy, unit};
+use crate::{http, unit};
 
-/// Runs the program with the arguments and the environment of this process.
+/// Returns the arguments of this process without the program's name. `help` and `version` are rewritten to flags.
+///
+/// # Errors
+/// An argument is not UTF-8. The error has been printed.
+pub fn args() -> Result<Vec<String>, ExitCode> {
+    argv::args(std::env::args_os().skip(1)).map(usage::expand).map_err(refuse_encoding)
+}
+
+fn refuse_encoding(error: impl Display) -> ExitCode {
+    print_error(error);
+    ExitCode::from(2)
+}
+
+/// Runs a member with `args` and the environment of this process, or prints the help or the version.
 #[must_use]
-pub fn main() -> ExitCode {
-    if let Some(code) = entry_point::run() {
-        return code;
-    }
-    let inherited = quorate_dev::Inherited::read();
-    // An idle member's heap is small and scattered, so huge pages would quadruple its memory use.
-    platform::set_huge_pages_disabled(true);
-    let args = argv::args(std::env::args_os().skip(1));
-    let env = argv::variables(std::env::vars_os(), "ETCD_").map(|mut env| {
-        // These variables set nothing, but the parser refuses one that asks for protection.
-        env.extend(argv::variables(std::env::vars_os(), "QUORATE_").unwrap_or_default());
-        env
-    });
-    let (args, env) = match (args, env) {
-        (Ok(args), Ok(env)) => (usage::expand(args), env),
-        (Err(error), _) | (_, Err(error)) => {
-            print_error(error);
-            return ExitCode::from(2);
-        }
+pub fn run_member(args: &[String]) -> ExitCode {
+    let mut env = match argv::variables(std::env::vars_os(), "ETCD_") {
+        Ok(env) => env,
+        Err(error) => return refuse_encoding(error),
     };
-    if let Some(code) = quorate_dev::run(&args, &inherited, dev::SERVER).or_else(|| proxy::run(&args)) {
-        return code;
-    }
+    // These variables set nothing, but the parser refuses one that asks for protection.
+    env.extend(argv::variables(std::env::vars_os(), "QUORATE_").unwrap_or_default());
     let mut warnings = Vec::new();
-    match CommandLine::parse_noting(&args, &env, &mut warnings) {
+    match CommandLine::parse_noting(args, &env, &mut warnings) {
         Ok(CommandLine::Serve(config)) => serve(&config),
         Ok(CommandLine::Version) => {
             let (os, arch) = (std::env::consts::OS, go_arch());
@@ -73,7 +68,7 @@ pub fn main() -> ExitCode {
             print(FLAGS_TEXT);
             ExitCode::SUCCESS
         }
-        Err(error) => usage::refuse(&error, &warnings, usage::has_log_format(&args, &env)),
+        Err(error) => usage::refuse(&error, &warnings, usage::has_log_format(args, &env)),
     }
 }
 

@@ -3,7 +3,7 @@
 mod command_line;
 mod connection;
 mod discovery;
-pub(crate) mod flag_tables;
+pub mod flag_tables;
 mod grpc;
 mod tcp;
 

@@ -12,10 +12,11 @@ use bytes::BytesMut;
 use prost::Message;
 use quorate_api::etcdserverpb::response_op::Response;
 use quorate_api::etcdserverpb::{LeaseKeepAliveRequest, TxnResponse, WatchResponse};
-use quorate_http2::frame::{self, HEADER_BYTES, Header, PREFACE};
-use quorate_http2::grpc_timeout;
-use quorate_http2::hpack::{BLOCK_BYTES_MAX, Fields};
 use quorate_member::rpc::{Rpc, Shape};
+use quorate_server::http2::frame::{self, HEADER_BYTES, Header, PREFACE};
+use quorate_server::http2::grpc_timeout;
+use quorate_server::http2::hpack::{BLOCK_BYTES_MAX, Fields};
+use quorate_server::json_gateway;
 
 use super::admin::SCRATCH_KEY;
 use super::events::EventReader;
@@ -24,7 +25,6 @@ use super::keys::Keys;
 use super::lock;
 use super::request::{Intent, Request};
 use super::traffic::remember;
-use crate::server::Server;
 
 /// The observer of one connection.
 #[derive(Default)]
@@ -167,7 +167,7 @@ impl Call {
         }
         let latest = if self.is_json {
             let start = data.iter().position(|byte| *byte == b'{');
-            request.with(start.and_then(|it| (Server::get().json_to_protobuf)(request.rpc, &data[it..])).as_deref())
+            request.with(start.and_then(|it| json_gateway::to_protobuf(request.rpc, &data[it..])).as_deref())
         } else {
             request.with(message(data))
         };
@@ -460,7 +460,7 @@ fn decode<M: Message + Default>(data: &[u8]) -> Option<M> {
 mod tests {
     use quorate_api::etcdserverpb::watch_request::RequestUnion;
     use quorate_api::etcdserverpb::{ResponseOp, WatchCreateRequest, WatchRequest};
-    use quorate_http2::frame::{DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, frame};
+    use quorate_server::http2::frame::{DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, frame};
 
     use super::*;
 

@@ -1,10 +1,12 @@
 //! The flags that the user passes on to the members.
 
+use std::collections::BTreeMap;
+
 use quorate_archive::Location;
 use quorate_etcd::pflag::Args;
+use quorate_server::config::CommandLine;
 
 use super::UsageError;
-use crate::server::Server;
 
 /// The flags on which `quorate dev` depends, or which cannot have the same value for all members.
 const RESERVED: [&str; 19] = [
@@ -56,6 +58,10 @@ pub(super) fn parse(args: &Args) -> Result<Vec<String>, UsageError> {
         let files = ["--cert-file", "--key-file"].into_iter().chain(is_mutual.then_some("--trusted-ca-file"));
         checked.splice(..0, urls.into_iter().chain(files.map(|flag| format!("{flag}=file"))));
     }
-    (Server::get().check_flags)(&checked).map_err(UsageError::MemberFlags)?;
-    Ok(flags)
+    let reason = match CommandLine::parse(&checked, &BTreeMap::new()) {
+        Ok(CommandLine::Serve(_)) => return Ok(flags),
+        Ok(_) => "with --help or --version, a member would not start".to_owned(),
+        Err(error) => error.message,
+    };
+    Err(UsageError::MemberFlags(reason))
 }

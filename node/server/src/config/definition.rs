@@ -1,27 +1,30 @@
 //! The definition of one server flag, and the constructors that the table in `config/table.rs` uses.
 
 /// The flags that belong to one topic.
-pub(crate) struct Group {
-    pub(crate) title: &'static str,
+pub struct Group {
+    /// The group's heading.
+    pub title: &'static str,
     /// Text that applies to all flags of the group. It can be empty.
-    pub(crate) intro: &'static str,
-    pub(crate) flags: &'static [Flag],
+    pub intro: &'static str,
+    /// The flags, in the order of the help text.
+    pub flags: &'static [Flag],
 }
 
 /// A flag that the server accepts.
-pub(crate) struct Flag {
+pub struct Flag {
     /// The name without leading dashes.
-    pub(crate) name: &'static str,
-    pub(crate) kind: Kind,
+    pub name: &'static str,
+    /// The type of the value.
+    pub kind: Kind,
     /// The default in command-line syntax. It is empty for a deprecated flag.
-    pub(crate) default: &'static str,
+    pub default: &'static str,
     pub(super) support: Support,
     about: &'static str,
 }
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Text,
     Bool,
     Int,
@@ -68,7 +71,7 @@ pub(super) enum Successor {
 
 impl Flag {
     /// Returns the description, in parts that the caller concatenates. A `const fn` cannot build a string.
-    pub(crate) const fn description(&self) -> [&'static str; 3] {
+    pub const fn description(&self) -> [&'static str; 3] {
         match self.support {
             Support::Deprecated(Successor::Flag(name)) => ["Renamed to --", name, "."],
             Support::Deprecated(Successor::Gate(gate)) => {
@@ -82,7 +85,7 @@ impl Flag {
 
 impl Kind {
     /// Returns the name of the type, as the help text and the reference page show it.
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Text | Self::OneOf(_) | Self::Gates => "string",
             Self::Bool => "bool",

@@ -18,7 +18,7 @@ pub(crate) fn find(name: &str) -> Option<&'static Flag> {
 
 /// All flags by topic, in the order of the help text.
 #[rustfmt::skip]
-pub(crate) const GROUPS: &[Group] = &[
+pub const GROUPS: &[Group] = &[
     group("Member", "", &[
         served("name", Text, "default",
             "The name of this member. It must match this member's entry in --initial-cluster."),

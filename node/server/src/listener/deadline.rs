@@ -10,10 +10,11 @@ use axum::extract::Request;
 use axum::http::{Extensions, HeaderMap, HeaderValue, header};
 use axum::response::Response;
 use hyper::body::{Frame, SizeHint};
-use quorate_http2::grpc_timeout;
 use quorate_member::status::{Code, Status};
 use tokio::time::{Instant, Sleep};
 use tower_service::Service as _;
+
+use crate::http2::grpc_timeout;
 
 /// A request extension with the client's deadline. It is present only if the client set one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

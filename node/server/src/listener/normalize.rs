@@ -1,6 +1,6 @@
 //! Adapts the input of clients that Go's servers accept and hyper rejects, where hyper has no option for it.
 //!
-//! The bytes of an ordinary client pass unchanged. [`frames`] and [`quorate_http2::hpack`] describe the changes to HTTP/2. For HTTP/1 there is
+//! The bytes of an ordinary client pass unchanged. [`frames`] and [`crate::http2::hpack`] describe the changes to HTTP/2. For HTTP/1 there is
 //! one: a probe such as `printf 'GET /health HTTP/1.0\r\n\r\n' | nc -N` closes its sending side after the request, and hyper can
 //! then drop the request. So hyper sees the end of such a connection only after it has begun to respond.
 

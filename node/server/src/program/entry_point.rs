@@ -12,7 +12,7 @@ use crate::terminal::print_error;
 
 /// If the first argument names one of the image's programs, replaces this process with that program. Returns an exit
 /// code if that fails, and `None` for any other argument.
-pub(super) fn run() -> Option<ExitCode> {
+pub fn run() -> Option<ExitCode> {
     let mut args = env::args_os().skip(1);
     // A flag can end in a program's name too, as `--data-dir=/var/lib/etcd` does.
     let name = args.next().filter(|name| !name.as_encoded_bytes().starts_with(b"-"))?;

@@ -8,14 +8,16 @@
 use quorate_etcd::pflag::Flag;
 
 /// The flags that belong to one topic.
-pub(crate) struct Group {
-    pub(crate) title: &'static str,
-    pub(crate) flags: &'static [Flag],
+pub struct Group {
+    /// The group's heading.
+    pub title: &'static str,
+    /// The flags, in the order of the help text.
+    pub flags: &'static [Flag],
 }
 
 /// The flags of `quorate gateway start`.
 #[rustfmt::skip]
-pub(crate) const GATEWAY: &[Group] = &[
+pub const GATEWAY: &[Group] = &[
     Group { title: "General", flags: &[
         Flag::string("listen-addr", "127.0.0.1:23790",
             "The address on which to listen for clients."),
@@ -38,7 +40,7 @@ pub(crate) const GATEWAY: &[Group] = &[
 
 /// The flags of `quorate grpc-proxy start`.
 #[rustfmt::skip]
-pub(crate) const GRPC_PROXY: &[Group] = &[
+pub const GRPC_PROXY: &[Group] = &[
     Group { title: "General", flags: &[
         Flag::string("listen-addr", "127.0.0.1:23790",
             "The address on which to listen for clients."),

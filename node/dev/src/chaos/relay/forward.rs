@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::BytesMut;
-use quorate_http2::frame::{self, HEADER_BYTES, PAYLOAD_BYTES_MAX};
+use quorate_server::http2::frame::{self, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use quorate_system::net;
 use quorate_tls::{Connector, Stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf, split};

@@ -4,9 +4,9 @@
 //! returns the flow-control credit for it.
 
 use bytes::BytesMut;
-use quorate_http2::frame::{self, HEADER_BYTES};
 use quorate_member::rpc::Rpc;
 use quorate_member::status::Code;
+use quorate_server::http2::frame::{self, HEADER_BYTES};
 use serde_json::json;
 
 use super::Tap;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_server::console::{LOGO, STYLE as CONSOLE_STYLE};
+
 use super::{FIRST_LINES, Timeline};
 use crate::chaos::hits::{Hits, counted};
 use crate::chaos::lock;
-use crate::server::Server;
 
 const STYLE: &str = include_str!("page.css");
 const LEGEND: &str = "<footer><div class=badges><span class='badge warn'>Felt</span>\
@@ -14,7 +15,6 @@ const LEGEND: &str = "<footer><div class=badges><span class='badge warn'>Felt</s
 impl Timeline {
     /// Returns the page about this run. `command` repeats the run.
     pub(crate) fn html(&self, command: &str) -> String {
-        let Server { console_style, console_logo, .. } = Server::get();
         let unfinished = format!("Seed {} has not finished.", self.seed);
         let summary = self.result.as_ref().map_or(&unfinished, |(_, summary)| summary);
         let (tone, verdict) = match (&self.failure, &self.result) {
@@ -38,8 +38,8 @@ impl Timeline {
             "<!DOCTYPE html>\n<html lang=en>\n<meta charset=utf-8>\n\
              <meta name=viewport content='width=device-width, initial-scale=1'>\n\
              <meta http-equiv=Content-Security-Policy content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
-             <title>{summary}</title>\n<style>\n{console_style}{STYLE}</style>\n\
-             <header class=bar><div class=brand>{console_logo}<strong>Quorate</strong><small>Chaos, seed {}</small></div>\
+             <title>{summary}</title>\n<style>\n{CONSOLE_STYLE}{STYLE}</style>\n\
+             <header class=bar><div class=brand>{LOGO}<strong>Quorate</strong><small>Chaos, seed {}</small></div>\
              <div class=tools><span class='badge {tone}'>{verdict}</span></div></header>\n<main class=stack>\n{}</main>\n",
             self.seed,
             sections.concat()

@@ -7,8 +7,8 @@
 //! | 80 CONTINUATION frames in one header block, however small | collects the block and cuts it into full frames |
 
 use bytes::BytesMut;
-use quorate_http2::hpack::{BLOCK_BYTES_MAX, Fields};
 
+use crate::http2::hpack::{BLOCK_BYTES_MAX, Fields};
 use crate::listener::frame::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADER_BYTES, HEADERS, Header, PADDED, PAYLOAD_BYTES_MAX, PRIORITY,
 };

@@ -1,7 +1,7 @@
 //! Generates `docs/reference/server-flags.md` from the tables of flags, and tests that the page is up to date.
 
-use crate::config::table::GROUPS;
-use crate::proxy::flag_tables::{GATEWAY, GRPC_PROXY, Group};
+use quorate_server::config::table::GROUPS;
+use quorate_server::proxy::flag_tables::{GATEWAY, GRPC_PROXY, Group};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/server-flags.md");
 
@@ -52,7 +52,7 @@ fn page() -> String {
         }
     }
     page += &format!("\n## quorate dev\n\n{DEV_INTRODUCTION}\n{TABLE_HEADER}");
-    for flag in quorate_dev::FLAGS {
+    for flag in crate::options::FLAGS {
         page += &row(flag.name, flag.kind.name(), flag.default, flag.about);
     }
     page + &proxy_section("gateway", GATEWAY) + &proxy_section("grpc-proxy", GRPC_PROXY)
