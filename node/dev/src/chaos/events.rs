@@ -2,35 +2,17 @@
 
 use prost::Message as _;
 use quorate_api::etcdserverpb::WatchResponse;
+use quorate_server::http2::grpc_message::{self, Boundaries};
 
-/// The length of the compression flag and the size that precede a gRPC message.
-const PREFIX_BYTES: usize = 5;
-
-/// Follows the boundaries of the messages in a stream. A frame can have several messages, or a part of one.
+/// Reads the responses of one watch stream.
 #[derive(Default)]
-pub(super) struct EventReader {
-    /// The incomplete prefix of the next message.
-    prefix: Vec<u8>,
-    /// The missing bytes of the current message.
-    missing: usize,
-}
+pub(super) struct EventReader(Boundaries);
 
 impl EventReader {
     /// Observes the next `data` of the stream. Returns its responses, if all of them are complete and have only events.
     pub(super) fn read(&mut self, data: &[u8]) -> Option<Vec<WatchResponse>> {
-        let is_at_boundary = self.prefix.is_empty() && self.missing == 0;
-        let mut rest = data;
-        loop {
-            let skipped = self.missing.min(rest.len());
-            self.missing -= skipped;
-            rest = &rest[skipped..];
-            let Some(byte) = rest.split_off_first() else { break };
-            self.prefix.push(*byte);
-            if let Some([_, size @ ..]) = self.prefix.first_chunk::<PREFIX_BYTES>() {
-                self.missing = u32::from_be_bytes(*size) as usize;
-                self.prefix.clear();
-            }
-        }
+        let is_at_boundary = self.0.is_between_messages();
+        self.0.advance(data);
         if is_at_boundary { decode(data) } else { None }
     }
 }
@@ -51,14 +33,13 @@ pub(super) fn batch(data: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn encode(response: &WatchResponse) -> Vec<u8> {
-    [&[0][..], &(response.encoded_len() as u32).to_be_bytes(), &response.encode_to_vec()].concat()
+    grpc_message::framed(&response.encode_to_vec())
 }
 
 fn decode(mut data: &[u8]) -> Option<Vec<WatchResponse>> {
     let mut responses = Vec::new();
     while !data.is_empty() {
-        let ([0, size @ ..], rest) = data.split_first_chunk::<PREFIX_BYTES>()? else { return None };
-        let (message, rest) = rest.split_at_checked(u32::from_be_bytes(*size) as usize)?;
+        let (message, rest) = grpc_message::split_first(data)?;
         let response = WatchResponse::decode(message).ok()?;
         if response.events.is_empty() || response.fragment || response.created || response.canceled {
             return None;

@@ -14,8 +14,8 @@ use quorate_api::etcdserverpb::response_op::Response;
 use quorate_api::etcdserverpb::{LeaseKeepAliveRequest, TxnResponse, WatchResponse};
 use quorate_member::rpc::{Rpc, Shape};
 use quorate_server::http2::frame::{self, HEADER_BYTES, Header, PREFACE};
-use quorate_server::http2::grpc_timeout;
 use quorate_server::http2::hpack::{BLOCK_BYTES_MAX, Fields};
+use quorate_server::http2::{grpc_message, grpc_timeout};
 use quorate_server::json_gateway;
 
 use super::admin::SCRATCH_KEY;
@@ -169,7 +169,7 @@ impl Call {
             let start = data.iter().position(|byte| *byte == b'{');
             request.with(start.and_then(|it| json_gateway::to_protobuf(request.rpc, &data[it..])).as_deref())
         } else {
-            request.with(message(data))
+            request.with(grpc_message::single(data))
         };
         self.watches_scratch_key |= latest.may_watch(SCRATCH_KEY);
         if self.has_body {
@@ -446,14 +446,8 @@ fn content(header: Header, mut payload: &[u8]) -> Option<&[u8]> {
     payload.get(start..payload.len().checked_sub(padding.into())?)
 }
 
-/// Returns the content of `data`, if it is exactly one uncompressed gRPC message.
-fn message(data: &[u8]) -> Option<&[u8]> {
-    let ([0, length @ ..], message) = data.split_first_chunk::<5>()? else { return None };
-    (u32::from_be_bytes(*length) as usize == message.len()).then_some(message)
-}
-
 fn decode<M: Message + Default>(data: &[u8]) -> Option<M> {
-    M::decode(message(data)?).ok()
+    M::decode(grpc_message::single(data)?).ok()
 }
 
 #[cfg(test)]

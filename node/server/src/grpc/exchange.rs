@@ -16,9 +16,10 @@ use tonic::metadata::MetadataMap;
 use tonic::server::UnaryService;
 use tonic::{Status, Streaming};
 
-use super::format::{Format, PREFIX_BYTES};
+use super::format::Format;
 use super::message::{AnyCodec, Reply};
 use super::{Prepaid, Resources, messages};
+use crate::http2::grpc_message::{self, PREFIX_BYTES};
 use crate::timeouts::RequestData;
 
 /// Calls `method` with the message in `request`, and encodes the reply. Rejects messages larger than `bytes_max`.
@@ -57,8 +58,7 @@ pub(crate) async fn receive(
         }
     }
     let first = frames[0].as_ref().and_then(|first| first.as_ref().ok());
-    let stated = first.and_then(|first| first.first_chunk::<PREFIX_BYTES>());
-    let stated = stated.map(|&[_, length @ ..]| u32::from_be_bytes(length) as usize);
+    let stated = first.and_then(|first| grpc_message::stated_length(first));
     if !head.headers.contains_key("grpc-encoding")
         && let Some(message) = first.and_then(whole_message).filter(|message| message.len() <= bytes_max)
     {
@@ -131,8 +131,7 @@ pub(super) async fn open<C: Codec<Encode = ()>>(
 
 /// Returns the message if `frame` contains exactly one uncompressed message.
 fn whole_message(frame: &Bytes) -> Option<Bytes> {
-    let (&[0, length @ ..], message) = frame.split_first_chunk::<PREFIX_BYTES>()? else { return None };
-    (u32::from_be_bytes(length) as usize == message.len()).then(|| frame.slice(PREFIX_BYTES..))
+    grpc_message::single(frame).map(|_| frame.slice(PREFIX_BYTES..))
 }
 
 #[cfg(test)]

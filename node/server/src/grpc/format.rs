@@ -19,9 +19,8 @@ use tokio::sync::mpsc;
 
 use super::message::Reply;
 use super::pieces;
+use crate::http2::grpc_message::{self, PREFIX_BYTES};
 
-/// The size of a gRPC message's prefix, which holds the compression flag and the length.
-pub(super) const PREFIX_BYTES: usize = 5;
 /// An uncompressed unary reply is encoded in pieces if more than this many bytes are charged for it.
 const WHOLE_BYTES_MAX: u64 = 2 << 20;
 /// A unary reply with more bytes of protobuf than this reaches the JSON gateway in pieces, and the gateway converts it.
@@ -99,7 +98,7 @@ impl Format {
         }
         let start = buffer.len();
         if let Self::Gzip = self {
-            buffer.extend([1, 0, 0, 0, 0]);
+            buffer.extend([0; PREFIX_BYTES]);
             let mut gzip = GzEncoder::new(&mut *buffer, Compression::default());
             let mut message = Parts::new(length, &mut encode).reader();
             io::copy(&mut message, &mut gzip).and_then(|_| gzip.try_finish()).expect("writing to memory cannot fail");
@@ -110,8 +109,8 @@ impl Format {
                 encode(buffer);
             }
         }
-        let stated = u32::try_from(buffer.len() - start - PREFIX_BYTES).map_err(|_| too_large(length))?;
-        buffer[start + 1..start + PREFIX_BYTES].copy_from_slice(&stated.to_be_bytes());
+        let prefix = grpc_message::prefix(matches!(self, Self::Gzip), buffer.len() - start - PREFIX_BYTES);
+        buffer[start..start + PREFIX_BYTES].copy_from_slice(&prefix.ok_or_else(|| too_large(length))?);
         Ok(())
     }
 
@@ -139,8 +138,8 @@ impl Format {
         if is_whole {
             return Ok((Vec::new(), self.encode(reply, charge)?));
         }
-        let (length, mut prefix) = (reply.encoded_len(), [0; PREFIX_BYTES]);
-        prefix[1..].copy_from_slice(&u32::try_from(length).map_err(|_| too_large(length))?.to_be_bytes());
+        let length = reply.encoded_len();
+        let prefix = grpc_message::prefix(false, length).ok_or_else(|| too_large(length))?;
         let mut pieces = pieces::encode(&prefix, reply);
         charge.expose((PREFIX_BYTES + length) as u64);
         let frame = charged(pieces.pop().expect("the prefix is in a piece"), charge);

@@ -11,8 +11,8 @@ use hyper::body::Frame;
 use quorate_member::budget::{Charge, Client};
 use quorate_member::rpc::Rpc;
 
-use super::format::PREFIX_BYTES;
 use super::{Prepaid, Resources};
+use crate::http2::grpc_message::Boundaries;
 
 /// Charges each large gRPC message to `router` while it arrives. No message counts as more than `bytes_max`.
 pub(super) fn charge_requests(router: Router, resources: &Resources, bytes_max: usize) -> Router {
@@ -23,7 +23,7 @@ pub(super) fn charge_requests(router: Router, resources: &Resources, bytes_max: 
                 return request;
             }
             let client = resources.client(request.extensions()).clone();
-            let arrival = Arrival { resources, client, bytes_max, framing: Framing::default(), charge: None };
+            let arrival = Arrival { resources, client, bytes_max, framing: Boundaries::default(), charge: None };
             request.map(|body| {
                 Body::from_stream(stream::unfold((body.into_data_stream(), arrival), |(mut body, mut arrival)| async {
                     let data = match body.next().await? {
@@ -42,50 +42,20 @@ struct Arrival {
     resources: Resources,
     client: Client,
     bytes_max: usize,
-    framing: Framing,
+    framing: Boundaries,
     /// The charge for the incomplete message, if that is large.
     charge: Option<Charge>,
 }
 
 impl Arrival {
     async fn charge(&mut self, data: &[u8]) -> Result<(), axum::BoxError> {
-        if data.len() >= self.framing.missing_bytes {
+        if data.len() >= self.framing.missing_bytes() {
             self.charge = None;
         }
         if let Some(bytes) = self.framing.advance(data).map(|bytes| bytes.min(self.bytes_max)) {
             self.charge = self.resources.charge_request(&self.client, bytes).await.map_err(tonic::Status::from)?;
         }
         Ok(())
-    }
-}
-
-/// A position in a sequence of gRPC messages.
-#[derive(Default)]
-struct Framing {
-    /// The start of an incomplete prefix.
-    prefix: Vec<u8>,
-    /// The bytes that the current message still lacks.
-    missing_bytes: usize,
-}
-
-impl Framing {
-    /// Moves past `data`. Returns the length of a message that begins in it, but does not end in it.
-    fn advance(&mut self, mut data: &[u8]) -> Option<usize> {
-        let mut begun = None;
-        loop {
-            let skipped = self.missing_bytes.min(data.len());
-            self.missing_bytes -= skipped;
-            let Some((byte, rest)) = data[skipped..].split_first() else {
-                return begun.filter(|_| self.missing_bytes > 0);
-            };
-            data = rest;
-            self.prefix.push(*byte);
-            if let Ok([_, length @ ..]) = <[u8; PREFIX_BYTES]>::try_from(&self.prefix[..]) {
-                self.prefix.clear();
-                self.missing_bytes = u32::from_be_bytes(length) as usize;
-                begun = Some(self.missing_bytes);
-            }
-        }
     }
 }
 

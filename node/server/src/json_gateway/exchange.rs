@@ -6,7 +6,7 @@ use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
-use bytes::{Buf as _, BufMut as _, BytesMut};
+use bytes::{Buf as _, BytesMut};
 use http_body_util::BodyExt as _;
 use quorate_member::status::{Code, Status};
 use tower_service::Service as _;
@@ -14,10 +14,9 @@ use tower_service::Service as _;
 use super::json::Converter;
 use super::writer::Pieces;
 use crate::grpc::{Format, Prepaid, ViaGateway, WHOLE_JSON_BYTES_MAX};
+use crate::http2::grpc_message::{self, PREFIX_BYTES};
 use crate::listener::{ConnectionInfo, deadline};
 
-/// The size of a gRPC message's prefix, which holds the compression flag and the length.
-const PREFIX_BYTES: usize = 5;
 /// The prefix of HTTP headers that become metadata of the call. (etcd: grpc-gateway)
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
@@ -43,11 +42,7 @@ pub(super) enum Reply {
 
 /// Adds the gRPC prefix to a message.
 pub(super) fn frame(message: &[u8]) -> Bytes {
-    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message.len());
-    frame.put_u8(0);
-    frame.put_u32(u32::try_from(message.len()).expect("requests are bounded far below"));
-    frame.put_slice(message);
-    frame.freeze()
+    grpc_message::framed(message).into()
 }
 
 impl Exchange {
@@ -146,9 +141,7 @@ impl Exchange {
     }
 
     fn message(&mut self) -> Option<Bytes> {
-        let length = self.received.get(1..PREFIX_BYTES)?;
-        let length = u32::from_be_bytes(length.try_into().expect("four bytes"));
-        let end = PREFIX_BYTES + usize::try_from(length).expect("usize has 32 bits at least");
+        let end = PREFIX_BYTES + grpc_message::stated_length(&self.received)?;
         if self.received.len() < end {
             return None;
         }

@@ -24,10 +24,11 @@ use tower_service::Service as _;
 use tracing::info;
 
 use super::kv::PendingChange;
-use super::messages::{Messages, PREFIX_BYTES};
+use super::messages::Messages;
 use super::upstream::Attempt;
 use super::{Proxy, confined};
 use crate::grpc::{is_grpc, unknown};
+use crate::http2::grpc_message::PREFIX_BYTES;
 use crate::timeouts::limit_silence;
 
 /// Sends a gRPC request to a member, and its reply to the client.

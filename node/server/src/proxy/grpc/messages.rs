@@ -7,17 +7,13 @@ use axum::body::{Bytes, HttpBody};
 use hyper::body::Frame;
 use tonic::Status;
 
-/// The bytes before each gRPC message: a flag for compression, and the length.
-pub(super) const PREFIX_BYTES: usize = 5;
+use crate::http2::grpc_message::Boundaries;
 
 /// A body that ends with an error at a message whose size is refused.
 pub(super) struct Messages<B> {
     body: B,
     admit: Box<dyn Fn(usize) -> Result<(), Status> + Send>,
-    /// The bytes received so far of the next message's prefix.
-    prefix: Vec<u8>,
-    /// The number of bytes remaining in the current message.
-    rest: usize,
+    boundaries: Boundaries,
 }
 
 impl<B> Messages<B> {
@@ -30,29 +26,17 @@ impl<B> Messages<B> {
 
     /// Calls `admit` with the size of each message.
     pub(super) fn checked_by(body: B, admit: impl Fn(usize) -> Result<(), Status> + Send + 'static) -> Self {
-        Self { body, admit: Box::new(admit), prefix: Vec::new(), rest: 0 }
+        Self { body, admit: Box::new(admit), boundaries: Boundaries::default() }
     }
 
     /// Returns the number of bytes that the current message still lacks.
     pub(super) fn rest(&self) -> usize {
-        self.rest
+        self.boundaries.missing_bytes()
     }
 
     fn check(&mut self, mut bytes: &[u8]) -> Result<(), Status> {
-        while !bytes.is_empty() {
-            if self.rest > 0 {
-                let some = self.rest.min(bytes.len());
-                (self.rest, bytes) = (self.rest - some, &bytes[some..]);
-                continue;
-            }
-            let some = (PREFIX_BYTES - self.prefix.len()).min(bytes.len());
-            self.prefix.extend_from_slice(&bytes[..some]);
-            bytes = &bytes[some..];
-            if let [_, a, b, c, d] = self.prefix[..] {
-                self.rest = u32::from_be_bytes([a, b, c, d]) as usize;
-                self.prefix.clear();
-                (self.admit)(self.rest)?;
-            }
+        while let Some(length) = self.boundaries.next_length(&mut bytes) {
+            (self.admit)(length)?;
         }
         Ok(())
     }
