@@ -9,7 +9,7 @@ use quorate_archive::{Access, Download};
 use quorate_member::archive::{Source as _, read_timelines};
 
 use crate::auth::{secured, token, with};
-use crate::process::{Node, add, cluster, http_get, joiner, run, wait_for};
+use crate::process::{Node, add, cluster, http_get, joiner, metric_in, run, wait_for};
 
 const PUBLIC_KEY: &str = "age1w3yumte47nv0vhgwrtuxm4gcj5qttpq5z7axl92mwrrky2prfg7q7ju6r6";
 
@@ -21,8 +21,7 @@ fn started(archive: &Path) -> Node {
 }
 
 fn metric(node: &Node, name: &str) -> i64 {
-    let (page, start) = (http_get(node.client_port, "/metrics"), format!("quorate_archive_{name} "));
-    page.lines().find_map(|line| line.strip_prefix(&start)).unwrap().parse().unwrap()
+    metric_in(&http_get(node.client_port, "/metrics"), &format!("quorate_archive_{name}"))
 }
 
 async fn wait_at_least(node: &Node, name: &str, value: i64) {

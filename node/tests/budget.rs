@@ -15,7 +15,7 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::http2::{Client, END_STREAM, message, open};
-use crate::process::{Node, cluster, http_get, wait_for};
+use crate::process::{Node, cluster, http_get, metric_in, wait_for};
 use crate::proxy::Proxy;
 
 const MIB: usize = 1 << 20;
@@ -49,8 +49,7 @@ fn list() -> pb::RangeRequest {
 }
 
 pub(crate) fn metric(node: &Node, series: &str) -> usize {
-    let page = http_get(node.client_port, "/metrics");
-    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')).unwrap().parse().unwrap()
+    metric_in(&http_get(node.client_port, "/metrics"), series)
 }
 
 pub(crate) fn refusals(node: &Node, limit: &str) -> usize {

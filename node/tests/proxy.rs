@@ -26,7 +26,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Streaming};
 
 use crate::authority::Authority;
-use crate::process::{self, Node, cluster, free_port, http_get, run};
+use crate::process::{self, Node, cluster, free_port, http_get, metric_in, run};
 
 /// A running proxy.
 pub(crate) struct Proxy {
@@ -70,9 +70,7 @@ impl Proxy {
 
     /// A number from the proxy's own metrics.
     pub(crate) fn metric(&self, name: &str) -> u64 {
-        let metrics = http_get(self.port, "/proxy/metrics");
-        let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.unwrap_or_else(|| panic!("{name} is missing in:\n{metrics}")).parse().unwrap()
+        metric_in(&http_get(self.port, "/proxy/metrics"), name)
     }
 }
 

@@ -1,9 +1,10 @@
 //! Finds expiring certificates: in the members' metrics, in their handshakes, and in the client's own files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_tls::pki::{InUse, Kind};
 
+use crate::page::Series;
 use crate::{Finding, Page, expiry};
 
 /// A certificate in use. The fields are the labels and the value of [`InUse::METRIC`].
@@ -30,25 +31,10 @@ impl Sample {
         }
     }
 
-    /// Parses a line of metrics. Returns `None` if it is not a sample of [`InUse::METRIC`].
-    fn parse(line: &str) -> Option<Self> {
-        let (mut rest, value) = line.strip_prefix(InUse::METRIC)?.strip_prefix('{')?.rsplit_once("} ")?;
-        let mut labels = BTreeMap::new();
-        while let Some((name, quoted)) = rest.split_once("=\"") {
-            let (mut text, mut chars) = (String::new(), quoted.chars());
-            loop {
-                text.push(match chars.next()? {
-                    '"' => break,
-                    '\\' => chars.next().map(|escaped| if escaped == 'n' { '\n' } else { escaped })?,
-                    other => other,
-                });
-            }
-            labels.insert(name.trim_start_matches(','), text);
-            rest = chars.as_str();
-        }
+    fn of_series(series: &Series<'_>) -> Self {
         let [usage, kind, file, subject, serial] =
-            ["usage", "kind", "file", "subject", "serial"].map(|name| labels.remove(name).unwrap_or_default());
-        Some(Self { usage, kind, file, subject, serial, not_after: value.parse::<f64>().ok()? as i64 })
+            ["usage", "kind", "file", "subject", "serial"].map(|name| series.label(name).to_owned());
+        Self { usage, kind, file, subject, serial, not_after: series.value as i64 }
     }
 
     fn identity(&self) -> (String, String, i64) {
@@ -88,7 +74,7 @@ pub struct Observed {
 impl Observed {
     /// Combines the certificates in a member's `metrics` with the `chain` that it presents to clients.
     pub fn new(member: String, metrics: Option<&Page>, chain: Vec<InUse>) -> Self {
-        let samples = metrics.into_iter().flat_map(|page| page.text.lines()).filter_map(Sample::parse);
+        let samples = metrics.into_iter().flat_map(|page| page.series(InUse::METRIC)).map(|it| Sample::of_series(&it));
         let samples = samples.chain(chain.iter().map(|it| Sample::new("server", it))).collect();
         Self { member, chain, samples }
     }
@@ -132,18 +118,4 @@ pub(crate) fn check(members: &[Observed], own: &[InUse], now: i64) -> Vec<Findin
     let own = own.iter().filter(|it| it.kind != Kind::Ca || is_needed(it));
     found.extend(own.filter_map(|it| Sample::new("client", it).finding("this client", now)));
     found
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn labels_may_contain_any_character() {
-        let line = InUse::METRIC.to_owned() + r#"{file="a\\b\n",kind="ca",subject="O=\"x\", CN=} ,kind="} 1.7e9"#;
-        let Sample { file, kind, subject, not_after, .. } = Sample::parse(&line).unwrap();
-        assert_eq!([file, kind, subject], ["a\\b\n", "ca", "O=\"x\", CN=} ,kind="]);
-        assert_eq!(not_after, 1_700_000_000);
-        assert_eq!(Sample::parse("other{kind=\"ca\"} 1"), None);
-    }
 }

@@ -117,7 +117,7 @@ impl Examined {
 impl Answer {
     /// Takes the disk's latency from `/metrics`, and the quota if the status lacks it.
     pub fn read_metrics(&mut self, page: &Page) {
-        self.sync_seconds = quantile(&page.text, "etcd_disk_wal_fsync_duration_seconds", 0.99);
+        self.sync_seconds = quantile(page, "etcd_disk_wal_fsync_duration_seconds", 0.99);
         if self.status.db_size_quota == 0 {
             self.status.db_size_quota = page.metric("etcd_server_quota_backend_bytes").unwrap_or(0.0) as i64;
         }
@@ -390,16 +390,10 @@ fn clock_difference<'a>(answers: &'a [(String, &Answer)]) -> Option<(&'a str, &'
 
 /// Estimates the quantile `part` of a Prometheus histogram as the upper bound of the bucket that contains it. Returns
 /// `None` if the histogram is missing or empty.
-pub fn quantile(metrics: &str, histogram: &str, part: f64) -> Option<f64> {
-    let prefix = format!("{histogram}_bucket{{le=\"");
-    let buckets: Vec<(f64, f64)> = metrics
-        .lines()
-        .filter_map(|line| {
-            let (limit, count) = line.strip_prefix(&prefix)?.split_once("\"} ")?;
-            let limit = if limit == "+Inf" { f64::INFINITY } else { limit.parse().ok()? };
-            Some((limit, count.trim().parse().ok()?))
-        })
-        .collect();
+fn quantile(metrics: &Page, histogram: &str, part: f64) -> Option<f64> {
+    let name = format!("{histogram}_bucket");
+    let buckets: Vec<(f64, f64)> =
+        metrics.series(&name).filter_map(|bucket| Some((bucket.label("le").parse().ok()?, bucket.value))).collect();
     let total = buckets.last()?.1;
     let found = buckets.iter().position(|(_, count)| total > 0.0 && *count >= total * part)?;
     // For the `+Inf` bucket, use the last finite bound.
@@ -533,11 +527,12 @@ mod tests {
 
     #[test]
     fn quantiles_are_the_limits_of_buckets() {
+        let of = |text: &str, part| quantile(&Page { text: text.to_owned(), date: None }, "h", part);
         let metrics = "h_bucket{le=\"0.1\"} 90\nh_bucket{le=\"0.2\"} 98\nh_bucket{le=\"+Inf\"} 100\nh_count 100\n";
-        assert_eq!(quantile(metrics, "h", 0.9), Some(0.1));
-        assert_eq!(quantile(metrics, "h", 0.95), Some(0.2));
-        assert_eq!(quantile(metrics, "h", 0.99), Some(0.2));
-        assert_eq!(quantile("h_bucket{le=\"+Inf\"} 0\n", "h", 0.99), None);
-        assert_eq!(quantile("", "h", 0.99), None);
+        assert_eq!(of(metrics, 0.9), Some(0.1));
+        assert_eq!(of(metrics, 0.95), Some(0.2));
+        assert_eq!(of(metrics, 0.99), Some(0.2));
+        assert_eq!(of("h_bucket{le=\"+Inf\"} 0\n", 0.99), None);
+        assert_eq!(of("", 0.99), None);
     }
 }

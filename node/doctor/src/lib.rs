@@ -17,5 +17,5 @@ pub mod reports;
 pub mod setup;
 
 pub use self::cause::Cause;
-pub use self::cluster::{Answer, Cluster, Examined, Finding, Member, Trouble, diagnose, free_space, quantile};
-pub use self::page::Page;
+pub use self::cluster::{Answer, Cluster, Examined, Finding, Member, Trouble, diagnose, free_space};
+pub use self::page::{Page, Series};

@@ -6,6 +6,7 @@ use quorate_member::service::quota::HIDDEN_PREFIX;
 
 use crate::Page;
 use crate::cause::Cause;
+use crate::page::Series;
 
 /// A prefix is near its limit above this share, as in the alert `QuoratePrefixQuotaNearlyUsed`.
 const SHARE_MAX: f64 = 0.8;
@@ -15,20 +16,18 @@ pub(crate) type NearLimit = BTreeMap<String, f64>;
 
 /// Reads a member's `metrics`.
 pub(crate) fn near_limit(metrics: &Page) -> NearLimit {
-    let parse = |line: &str| {
-        let (labels, share) = line.strip_prefix("quorate_prefix_quota_used_ratio{each=\"")?.rsplit_once("\"} ")?;
-        let (each, prefix) = labels.split_once("\",prefix=\"")?;
-        // The prefix is already escaped, and Prometheus's format escapes it again.
-        let prefix = prefix.replace("\\\"", "\"").replace("\\\\", "\\");
-        let keys = match (each == "true", prefix == HIDDEN_PREFIX) {
+    let describe = |series: Series<'_>| {
+        // The server has already escaped the prefix.
+        let prefix = series.label("prefix");
+        let keys = match (series.label("each") == "true", prefix == HIDDEN_PREFIX) {
             (true, true) => "a child of a prefix".to_owned(),
             (false, true) => "a prefix".to_owned(),
             (true, false) => format!("a child of \"{prefix}\""),
             (false, false) => format!("the prefix \"{prefix}\""),
         };
-        Some((keys, share.trim().parse().ok().filter(|share: &f64| *share > SHARE_MAX)?))
+        (keys, series.value)
     };
-    metrics.text.lines().filter_map(parse).collect()
+    metrics.series("quorate_prefix_quota_used_ratio").filter(|series| series.value > SHARE_MAX).map(describe).collect()
 }
 
 /// Returns one problem for each quota that any of a cluster's members has `reported`.

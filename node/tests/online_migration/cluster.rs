@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 use crate::auth::{unary, with};
 use crate::authority::{self, Authority};
 use crate::etcd::{etcdctl, tool};
-use crate::process::{Node, TIMEOUT, form_cluster, http_get, joiner, try_http_get, wait_for};
+use crate::process::{Node, TIMEOUT, form_cluster, http_get, joiner, metric_in, try_http_get, wait_for};
 
 /// The timing for a cluster with one voter, which cannot lose its leader however busy the machine is.
 pub(super) const SHORT_TIMEOUTS: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
@@ -312,11 +312,10 @@ pub(super) fn metric(node: &Node, name: &str) -> i64 {
 
 /// Returns the value of a metric without labels.
 pub(super) fn any_metric(node: &Node, name: &str) -> f64 {
-    let (page, prefix) = (http_get(node.client_port, "/metrics"), format!("{name} "));
+    let page = http_get(node.client_port, "/metrics");
     // etcd sends the page in chunks, whose sizes may stand in the middle of a line.
     let page: String = page.split("\r\n").filter(|part| usize::from_str_radix(part, 16).is_err()).collect();
-    let value = page.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
-    value.unwrap_or_else(|| panic!("{prefix}is missing in:\n{page}"))
+    metric_in(&page, name)
 }
 
 /// Saves a backup of `node` with etcd's own tool.

@@ -351,6 +351,12 @@ pub(crate) fn try_http_get(port: u16, path: &str) -> io::Result<String> {
     quorate_launcher::http_get(&format!("127.0.0.1:{port}"), path, TIMEOUT)
 }
 
+/// Returns the value of `series`, which is a name with its labels as they appear in the `page` of metrics.
+pub(crate) fn metric_in<T: std::str::FromStr>(page: &str, series: &str) -> T {
+    let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
+    value.unwrap_or_else(|| panic!("{series} is missing in:\n{page}"))
+}
+
 /// Unpacks an archive of data directories, `tests/<archive>`.
 ///
 /// A log segment is mostly zeros, so run `fallocate --dig-holes` on it and create the archive with `tar --sparse`.
