@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use quorate_system::process::ProcessInfo;
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
+use quorate_system::process::is_in_foreground;
 use quorate_system::signals::Signals;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag::register_usize;
@@ -53,9 +55,7 @@ pub(crate) fn ended() -> Result<impl Future<Output = SignalKind>> {
 
 /// Whether the process is known not to ignore SIGHUP.
 fn may_handle_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) == 0)
+    Status::from_file("/proc/self/status").is_ok_and(|status| status.sigign & (1 << (SIGHUP - 1)) == 0)
 }
 
 /// A signal that this process has received.
@@ -81,7 +81,7 @@ pub(crate) fn each() -> Result<mpsc::Receiver<Received>> {
             let is_typed = info.si_signo == SIGINT
                 && match cfg!(target_os = "linux") {
                     true => info.si_code == SI_KERNEL,
-                    false => ProcessInfo::own().is_some_and(|own| own.is_in_foreground),
+                    false => is_in_foreground(),
                 };
             sender.blocking_send(Received { number: info.si_signo, is_typed })
         })

@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 
 use nix::sys::signal::Signal::{SIGINT, SIGTERM, SIGUSR1};
 use quorate_system::platform::set_process_name;
-use quorate_system::process::{ProcessInfo, Reaper, is_portable, signal_on_parent_exit};
+use quorate_system::process::{Reaper, is_in_foreground, is_portable, own_group, signal_on_parent_exit};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -68,7 +68,7 @@ impl Supervisor {
     pub(super) fn forward(&mut self, signal: SignalKind) {
         if signal == SignalKind::terminate() {
             self.send(Signal::TERM);
-        } else if ProcessInfo::own().is_some_and(|own| !own.is_in_foreground) {
+        } else if !is_in_foreground() {
             // In the foreground, the terminal has already sent SIGINT. A second one would abort the command's cleanup.
             self.send(Signal::INT);
         }
@@ -138,11 +138,6 @@ fn spawn_and_leave_group(command: &mut Command) -> io::Result<Child> {
     process::setpgid(None, None)?;
     // Return to the group to report an error, because a terminal may stop a background process that prints.
     command.process_group(group.as_raw_pid()).spawn().inspect_err(|_| _ = process::setpgid(None, Some(group)))
-}
-
-/// Returns the group of this process, if its ID in this PID namespace is known.
-fn own_group() -> Option<Pid> {
-    ProcessInfo::own().filter(|own| own.pid == process::getpid())?.group
 }
 
 /// Returns the process group that this process shares with the command, if `kill` can address it.

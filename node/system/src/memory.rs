@@ -128,10 +128,18 @@ impl Meter {
     /// Returns the resident memory that no file backs, or `None` if the system does not report it.
     #[must_use]
     pub fn anonymous_bytes(&self) -> Option<u64> {
+        self.bytes("RssAnon")
+    }
+
+    /// Returns a size in `/proc/self/status`, such as `VmRSS`. The parser of procfs rejects the whole file if it lacks
+    /// any of Linux's usual fields.
+    #[must_use]
+    pub fn bytes(&self, field: &str) -> Option<u64> {
         // `statm` is shorter, but counts pages, and `rustix::param::page_size` panics in a program with file capabilities.
         let mut buffer = [0; 8 << 10];
         let length = self.0.as_ref()?.read_at(&mut buffer, 0).ok()?;
-        let line = buffer[..length].split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"RssAnon:"))?;
+        let mut lines = buffer[..length].split(|byte| *byte == b'\n');
+        let line = lines.find_map(|line| line.strip_prefix(field.as_bytes())?.strip_prefix(b":"))?;
         let kibibytes: u64 = str::from_utf8(line).ok()?.strip_suffix("kB")?.trim().parse().ok()?;
         Some(kibibytes << 10)
     }

@@ -32,7 +32,7 @@ fn running_and_paused_members_exit_with_the_parent() {
 }
 
 #[test]
-#[ignore = "needs ps"]
+#[ignore = "slow: starts many processes"]
 fn a_daemon_ends_with_its_seed_and_a_later_seed_receives_signals() {
     let mut dev = spawn(
         "mkdir $TMPDIR/ran && { setsid sh -c 'echo daemon $$; rmdir $TMPDIR/ran; touch $TMPDIR/ran; sleep 300' & \
@@ -47,7 +47,7 @@ fn a_daemon_ends_with_its_seed_and_a_later_seed_receives_signals() {
 }
 
 #[test]
-#[ignore = "needs ps"]
+#[ignore = "slow: starts many processes"]
 fn a_killed_parent_takes_along_its_own_processes_only() {
     let script = "(setsid sleep 300 & echo daemon $!); env -i sleep 300 & echo child $!; wait";
     let runs = [spawn(script), spawn(script)];

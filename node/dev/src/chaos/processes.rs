@@ -36,14 +36,11 @@ pub(super) struct Frozen {
     waker: Option<Child>,
 }
 
-/// Runs `work`, which inspects processes. It gets a thread if it needs `ps` or `lsof`, which would stall the relay.
-async fn inspect<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    if is_portable() { tokio::task::spawn_blocking(work).await.expect("the work does not panic") } else { work() }
-}
-
 /// Returns the [`owners`] that no other fault or debugger has stopped. Ending a second pause would end the first too.
 pub(super) async fn running_owners(sockets: Vec<Socket>) -> io::Result<Vec<Process>> {
-    inspect(move || Ok(owners(&sockets)?.into_iter().filter(|process| !is_stopped(process.pid)).collect())).await
+    let find = move || Ok(owners(&sockets)?.into_iter().filter(|process| !is_stopped(process.pid)).collect());
+    // Waiting for `lsof` would stall the relay.
+    if is_portable() { tokio::task::spawn_blocking(find).await.expect("the search does not panic") } else { find() }
 }
 
 /// Returns the descendants of this process that own any of `sockets`. Other processes are never signalled.
@@ -64,21 +61,18 @@ impl Process {
         self.sockets.iter().any(|socket| socket.leases.contains(&lease))
     }
 
-    pub(super) async fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let pid = self.pid;
-        let name = inspect(move || ProcessInfo::of(pid)).await.map(|process| process.name).unwrap_or_default();
+        let name = ProcessInfo::of(pid).map(|process| process.name).unwrap_or_default();
         format!("process {} ({})", pid.as_raw_nonzero(), name.escape_debug())
     }
 
-    pub(super) async fn freeze(&self) -> io::Result<Frozen> {
-        let pid = self.pid;
-        let wrappers: Vec<Pid> =
-            inspect(move || ancestors(pid).into_iter().filter(|it| !is_stopped(*it)).collect()).await;
-        let group = inspect(shared_group).await;
+    pub(super) fn freeze(&self) -> io::Result<Frozen> {
+        let wrappers: Vec<Pid> = ancestors(self.pid).into_iter().filter(|it| !is_stopped(*it)).collect();
         let mut waker = Command::new("/bin/sh");
         // A wrapper that stops its whole process group also stops `quorate dev`, so the shell must end such a pause.
         // The last ancestor is the supervisor.
-        let watchdog = group.filter(|_| wrappers.len() > 1).map(|group| {
+        let watchdog = shared_group().filter(|_| wrappers.len() > 1).map(|group| {
             let is_parent_stopped = match is_portable() {
                 true => "ps -o state= -p $PPID | grep -q T",
                 false => "grep -q '^State:.T' /proc/$PPID/status",
@@ -99,14 +93,13 @@ impl Process {
 
 impl Frozen {
     /// Resumes the process and its wrappers, including those that stop only afterwards.
-    pub(super) async fn resume(self) {
+    pub(super) fn resume(self) {
         let wrappers = self.wrappers.clone();
-        inspect(move || drop(self)).await;
+        drop(self);
         task::spawn(async move {
             for _ in 0..WRAPPER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                let wrappers = wrappers.clone();
-                inspect(move || resume_wrappers(&wrappers)).await;
+                resume_wrappers(&wrappers);
             }
         });
     }

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use quorate_core::raft::Role;
 use quorate_core::rows::Rows;
+use quorate_system::memory::Meter;
 use quorate_system::secrets::{HIDDEN, redact};
 use serde_json::{Value, json};
 
@@ -125,12 +126,8 @@ fn variables<S: Rows + Send + Sync + 'static>(server: &Server<S>) -> Response {
 
 /// Returns the process's memory usage under Go's field names.
 fn memory() -> Value {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let bytes = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        let kilobytes = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
-        kilobytes.unwrap_or(0) * 1024
-    };
+    let meter = Meter::default();
+    let bytes = |field| meter.bytes(field).unwrap_or(0);
     let (allocated, resident) = (bytes("RssAnon"), bytes("VmRSS"));
     json!({ "Alloc": allocated, "HeapAlloc": allocated, "HeapInuse": allocated, "HeapSys": bytes("VmData"), "Sys": resident })
 }

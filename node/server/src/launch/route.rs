@@ -2,24 +2,22 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use procfs_core::FromRead as _;
+use procfs_core::net::RouteEntries;
+
 /// Returns the IPv4 address of the interface that has the default route. (etcd: GetDefaultHost)
 pub(super) fn default_host() -> Option<Ipv4Addr> {
-    let routes = std::fs::read_to_string("/proc/net/route").ok()?;
-    let interface = default_interface(&routes)?;
+    let interface = default_interface(RouteEntries::from_file("/proc/net/route").ok()?)?;
     if_addrs::get_if_addrs().ok()?.into_iter().find_map(|found| match found.ip() {
         IpAddr::V4(address) if found.name == interface => Some(address),
         _ => None,
     })
 }
 
-/// Finds the interface of the default route in `/proc/net/route`. If there are several, the last wins, as in etcd.
-fn default_interface(routes: &str) -> Option<&str> {
-    let found = routes.lines().skip(1).filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        // The destination and its mask.
-        (fields.get(1) == Some(&"00000000") && fields.get(7) == Some(&"00000000")).then_some(fields[0])
-    });
-    found.last()
+/// Finds the interface of the default route. If there are several, the last wins, as in etcd.
+fn default_interface(routes: RouteEntries) -> Option<String> {
+    let default = routes.0.into_iter().rfind(|route| route.destination.is_unspecified() && route.mask.is_unspecified());
+    default.map(|route| route.iface)
 }
 
 #[cfg(test)]
@@ -32,7 +30,8 @@ mod tests {
         let local = "eth1\t0000A8C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";
         let half = "tun0\t00000000\t00000000\t0001\t0\t0\t0\t00000080\t0\t0\t0\n";
         let default = "eth0\t00000000\t010011AC\t0003\t0\t0\t0\t00000000\t0\t0\t0\n";
-        assert_eq!(default_interface(&[header, default, local, half].concat()), Some("eth0"));
-        assert_eq!(default_interface(&[header, local, half].concat()), None);
+        let find = |lines: &[&str]| default_interface(RouteEntries::from_read(lines.concat().as_bytes()).unwrap());
+        assert_eq!(find(&[header, default, local, half]).as_deref(), Some("eth0"));
+        assert_eq!(find(&[header, local, half]), None);
     }
 }

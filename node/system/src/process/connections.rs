@@ -1,12 +1,23 @@
 //! Finds the TCP connections of processes.
 
 use std::collections::HashMap;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::{fs, io};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, io, thread};
 
-use rustix::process::Pid;
+use procfs_core::net::{TcpNetEntries, TcpNetEntry};
+use procfs_core::{ExplicitSystemInfo, FromReadSI as _};
+use rustix::process::{Pid, Signal, kill_process};
 
-use super::{LSOF, is_portable, parse_pid, run_tool};
+use super::is_portable;
+
+// On macOS, the user's PATH may lack this program, or have a version with other flags.
+const LSOF: &str = if cfg!(target_os = "macos") { "/usr/sbin/lsof" } else { "lsof" };
+/// How long `lsof` may run. An unreachable network file system can block it.
+const LSOF_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One end of a TCP connection.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,14 +37,16 @@ pub fn connections(processes: &[Pid]) -> io::Result<Vec<Connection>> {
 }
 
 fn read_proc(processes: &[Pid]) -> io::Result<Vec<Connection>> {
+    // The parser uses only the byte order.
+    let is_little_endian = cfg!(target_endian = "little");
+    let system = ExplicitSystemInfo { boot_time_secs: 0, ticks_per_second: 0, page_size: 0, is_little_endian };
+    let read = |path| TcpNetEntries::from_file(path, &system).map(|table| table.0).map_err(io::Error::other);
     // Java connects to IPv4 addresses with IPv6 sockets.
-    let table = fs::read_to_string("/proc/net/tcp")? + &fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
-    let parse = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let port = |index: usize| u16::from_str_radix(fields.get(index)?.rsplit_once(':')?.1, 16).ok();
-        Some((format!("socket:[{}]", fields.get(9)?).into(), (port(1)?, port(2)?)))
+    let sockets = read("/proc/net/tcp")?.into_iter().chain(read("/proc/net/tcp6").unwrap_or_default());
+    let describe = |it: TcpNetEntry| {
+        (format!("socket:[{}]", it.inode).into(), (it.local_address.port(), it.remote_address.port()))
     };
-    let ports_by_link: HashMap<PathBuf, (u16, u16)> = table.lines().filter_map(parse).collect();
+    let ports_by_link: HashMap<PathBuf, (u16, u16)> = sockets.map(describe).collect();
     let mut found = Vec::new();
     for &owner in processes {
         let Ok(files) = fs::read_dir(format!("/proc/{}/fd", owner.as_raw_nonzero())) else { continue };
@@ -45,9 +58,32 @@ fn read_proc(processes: &[Pid]) -> io::Result<Vec<Connection>> {
 
 fn ask_lsof(processes: &[Pid]) -> io::Result<Vec<Connection>> {
     let ids: Vec<String> = processes.iter().map(|pid| pid.as_raw_nonzero().to_string()).collect();
+    let mut command = Command::new(LSOF);
     // The first flags turn off warnings and the lookup of names.
-    let (_, output) = run_tool(LSOF, &["-w", "-n", "-P", "-a", "-iTCP", "-Fn", "-p", &ids.join(",")])?;
-    Ok(parse_lsof(&output))
+    command.args(["-w", "-n", "-P", "-a", "-iTCP", "-Fn", "-p", &ids.join(",")]);
+    // In a separate process group, the program does not receive the terminal's Ctrl-C.
+    command.process_group(0).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let output = command.spawn().and_then(|child| output_within(child, LSOF_TIMEOUT));
+    let output = output.map_err(|error| io::Error::new(error.kind(), format!("run {LSOF}: {error}")))?;
+    // If nothing matches, the program exits with 1 and prints no error.
+    if !output.status.success() && output.stdout.is_empty() && !output.stderr.is_empty() {
+        return Err(io::Error::other(format!("{LSOF} failed: {}", String::from_utf8_lossy(&output.stderr).trim())));
+    }
+    Ok(parse_lsof(&String::from_utf8_lossy(&output.stdout)))
+}
+
+/// Waits for the output of `child`, and kills it after `timeout`.
+fn output_within(child: Child, timeout: Duration) -> io::Result<Output> {
+    let pid = Pid::from_child(&child);
+    let (sender, receiver) = mpsc::channel();
+    let reader = thread::Builder::new().spawn(move || _ = sender.send(child.wait_with_output()))?;
+    let Ok(output) = receiver.recv_timeout(timeout) else {
+        let _ = kill_process(pid, Signal::KILL);
+        return Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {timeout:?}")));
+    };
+    // A remaining thread could receive the signals that `BlockedSignals` blocks later.
+    let _ = reader.join();
+    output
 }
 
 /// Parses lines whose first letter names a field. A line `pPID` precedes the lines `nLOCAL->REMOTE` of that process.
@@ -56,7 +92,7 @@ fn parse_lsof(output: &str) -> Vec<Connection> {
     let mut owner = None;
     let parse = |line: &str| {
         if let Some(id) = line.strip_prefix('p') {
-            owner = parse_pid(id);
+            owner = id.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
         }
         let (local, remote) = line.strip_prefix('n')?.split_once("->")?;
         Some(Connection { owner: owner?, ports: (port(local)?, port(remote)?) })
@@ -67,6 +103,12 @@ fn parse_lsof(output: &str) -> Vec<Connection> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tool_that_hangs_times_out() {
+        let child = Command::new("sleep").arg("60").spawn().unwrap();
+        assert_eq!(output_within(child, Duration::from_millis(10)).unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
 
     #[test]
     fn lsof_gives_the_connections_of_both_families_without_listeners() {

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 
-use super::table::{ProcessInfo, with_descendants};
-use super::{PS, parse_pid, run_tool};
+use super::table::{ProcessInfo, with_descendants, with_variable};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -22,7 +21,7 @@ pub enum Reaper {
 }
 
 impl Reaper {
-    /// Prepares to find all processes that `command` will start. Fails if that needs `ps`, and `ps` does not work.
+    /// Prepares to find all processes that `command` will start.
     pub fn track(command: &mut Command) -> io::Result<Self> {
         #[cfg(target_os = "linux")]
         if !super::is_portable() {
@@ -30,10 +29,6 @@ impl Reaper {
             return Ok(Self::Subreaper);
         }
         let name = format!("QUORATE_DEV_RUN_{:016X}", getrandom::u64()?);
-        if !ProcessInfo::all()?.iter().any(|process| process.pid == getpid()) {
-            return Err(io::Error::other(format!("{PS} does not list the running processes")));
-        }
-        with_variable(&name)?;
         command.env(&name, "1");
         Ok(Self::Variable(name))
     }
@@ -52,7 +47,7 @@ impl Reaper {
                 // Only direct children are signalled, because their IDs cannot be reused until this process has reaped them.
                 Self::Subreaper if has_children => children()?,
                 Self::Subreaper => Vec::new(),
-                Self::Variable(name) => with_descendants([children()?, with_variable(name)?].concat())?,
+                Self::Variable(name) => with_descendants([children()?, with_variable(name)].concat())?,
             };
             if !has_children && found.is_empty() {
                 return Ok(());
@@ -69,12 +64,4 @@ impl Reaper {
 
 fn children() -> io::Result<Vec<Pid>> {
     Ok(ProcessInfo::all()?.iter().filter(|it| it.parent == Some(getpid())).map(|it| it.pid).collect())
-}
-
-/// Returns the processes of this user that have started with the environment variable `name`.
-fn with_variable(name: &str) -> io::Result<Vec<Pid>> {
-    let with_environment = if cfg!(target_os = "linux") { "xwwe" } else { "-xwwE" };
-    let (_, output) = run_tool(PS, &[with_environment, "-o", "pid=", "-o", "command="])?;
-    let lines = output.lines().filter(|line| line.contains(&format!(" {name}=1")));
-    Ok(lines.filter_map(|line| parse_pid(line.split_whitespace().next()?)).collect())
 }

@@ -1,11 +1,11 @@
 //! Reads the system's table of processes.
 
+use std::ffi::OsString;
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use rustix::process::{Pid, getpid};
-
-use super::{PS, is_portable, parse_pid, run_tool};
+use sysinfo::{Process, ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, UpdateKind};
 
 /// The state of a process at one moment.
 #[derive(Debug, PartialEq, Eq)]
@@ -14,10 +14,6 @@ pub struct ProcessInfo {
     pub pid: Pid,
     /// The parent, unless it is outside this PID namespace.
     pub parent: Option<Pid>,
-    /// The process group, unless it is outside this PID namespace.
-    pub group: Option<Pid>,
-    /// Whether the process group is in the foreground of a terminal.
-    pub is_in_foreground: bool,
     /// Whether a signal or a debugger has stopped the process.
     pub is_stopped: bool,
     /// The name of the executable, which may be truncated.
@@ -25,40 +21,41 @@ pub struct ProcessInfo {
 }
 
 impl ProcessInfo {
-    /// Describes this process. If `/proc` belongs to another PID namespace, so do the IDs.
-    #[must_use]
-    pub fn own() -> Option<Self> {
-        if is_portable() { Self::of(getpid()) } else { read_stat("self") }
-    }
-
     /// Describes the process `pid`, if it exists.
     #[must_use]
     pub fn of(pid: Pid) -> Option<Self> {
-        let id = pid.as_raw_nonzero().to_string();
-        if is_portable() { ask_ps(&["-p", &id]).ok()?.pop() } else { read_stat(&id) }
+        let id = sysinfo::Pid::from_u32(pid.as_raw_pid().cast_unsigned());
+        Self::new(read(ProcessesToUpdate::Some(&[id]), UpdateKind::Never).process(id)?)
     }
 
     pub(super) fn all() -> io::Result<Vec<Self>> {
-        if is_portable() {
-            return ask_ps(&["-A"]);
-        }
-        if !fs::read_link("/proc/self").is_ok_and(|id| id == Path::new(&std::process::id().to_string())) {
+        // The IDs of another namespace would make the caller signal the wrong processes.
+        if cfg!(target_os = "linux")
+            && !std::fs::read_link("/proc/self").is_ok_and(|id| id == Path::new(&std::process::id().to_string()))
+        {
             return Err(io::Error::other("/proc is not mounted for this PID namespace"));
         }
-        let names = fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        Ok(names.filter(|name| parse_pid(name).is_some()).filter_map(|name| read_stat(&name)).collect())
+        let system = read(ProcessesToUpdate::All, UpdateKind::Never);
+        let mut all: Vec<Self> = system.processes().values().filter_map(Self::new).collect();
+        all.sort_by_key(|process| process.pid.as_raw_pid());
+        Ok(all)
     }
 
-    fn parse([pid, parent, group, foreground_group, state, name]: [&str; 6]) -> Option<Self> {
+    fn new(process: &Process) -> Option<Self> {
         Some(Self {
-            pid: parse_pid(pid)?,
-            parent: parse_pid(parent),
-            group: parse_pid(group),
-            is_in_foreground: group == foreground_group,
-            is_stopped: state.starts_with(['T', 't']),
-            name: name.to_owned(),
+            pid: to_pid(process.pid())?,
+            parent: process.parent().and_then(to_pid),
+            is_stopped: matches!(process.status(), ProcessStatus::Stop | ProcessStatus::Tracing),
+            name: process.name().to_string_lossy().into_owned(),
         })
     }
+}
+
+/// Returns the processes that have started with the environment variable `name` set to 1, and that this user may inspect.
+pub(super) fn with_variable(name: &str) -> Vec<Pid> {
+    let (system, entry) = (read(ProcessesToUpdate::All, UpdateKind::Always), OsString::from(format!("{name}=1")));
+    let found = system.processes().values().filter(|process| process.environ().contains(&entry));
+    found.filter_map(|process| to_pid(process.pid())).collect()
 }
 
 /// Returns the descendants of this process.
@@ -87,50 +84,41 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
     chain
 }
 
-/// Reads `/proc/PROCESS/stat`.
-fn read_stat(process: &str) -> Option<ProcessInfo> {
-    parse_stat(&String::from_utf8_lossy(&fs::read(format!("/proc/{process}/stat")).ok()?))
+/// Reads the `selected` processes. On Linux, sysinfo also raises this process's soft limit of open files.
+fn read(selected: ProcessesToUpdate<'_>, environment: UpdateKind) -> System {
+    let (mut system, details) =
+        (System::new(), ProcessRefreshKind::nothing().without_tasks().with_environ(environment));
+    system.refresh_processes_specifics(selected, false, details);
+    system
 }
 
-fn parse_stat(stat: &str) -> Option<ProcessInfo> {
-    // The program's name is in parentheses, and may contain any bytes.
-    let (pid, rest) = stat.split_once(" (")?;
-    let (name, rest) = rest.rsplit_once(')')?;
-    let fields: Vec<&str> = rest.split_whitespace().collect();
-    let [state, parent, group, _session, _terminal, foreground_group] = *fields.first_chunk()?;
-    ProcessInfo::parse([pid, parent, group, foreground_group, state, name])
-}
-
-/// Lists the processes that the flags in `selection` select, except for `ps` itself.
-fn ask_ps(selection: &[&str]) -> io::Result<Vec<ProcessInfo>> {
-    let columns = ["pid=", "ppid=", "pgid=", "tpgid=", "state=", "ucomm="].map(|column| ["-o", column]);
-    let (ps, output) = run_tool(PS, &[selection, &["-ww"], columns.as_flattened()].concat())?;
-    Ok(output.lines().filter_map(parse_ps).filter(|process| process.pid != ps).collect())
-}
-
-fn parse_ps(line: &str) -> Option<ProcessInfo> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let (&[pid, parent, group, foreground_group, state], name) = fields.split_first_chunk()?;
-    ProcessInfo::parse([pid, parent, group, foreground_group, state, &name.join(" ")])
+fn to_pid(id: sysinfo::Pid) -> Option<Pid> {
+    Pid::from_raw(id.as_u32().try_into().ok()?)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+    use std::time::{Duration, Instant};
+
+    use rustix::process::{Signal, kill_process};
+
     use super::*;
 
     #[test]
-    fn both_sources_describe_a_process_with_an_odd_name() {
-        let expected = Some(ProcessInfo {
-            pid: Pid::from_raw(12).unwrap(),
-            parent: None,
-            group: Pid::from_raw(7),
-            is_in_foreground: true,
-            is_stopped: true,
-            name: "a) S (b".to_owned(),
-        });
-        assert_eq!(parse_stat("12 (a) S (b) T 0 7 3 34816 7 4194304\n"), expected);
-        assert_eq!(parse_ps("   12     0     7     7 T+   a) S (b   "), expected);
-        assert!(!parse_stat("12 (a) S 1 0 0 0 -1 0").unwrap().is_in_foreground);
-        assert_eq!(parse_ps("0 0 0 0 Rs kernel_task"), None);
+    fn a_stopped_child_is_found_by_its_parent_and_by_its_variable() {
+        let name = format!("QUORATE_TEST_{}", std::process::id());
+        let mut child = Command::new("sleep").arg("60").env(&name, "1").spawn().unwrap();
+        let (pid, deadline) = (Pid::from_child(&child), Instant::now() + Duration::from_secs(30));
+        kill_process(pid, Signal::STOP).unwrap();
+        while !ProcessInfo::of(pid).unwrap().is_stopped && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let (info, marked, descendants) = (ProcessInfo::of(pid), with_variable(&name), descendants().unwrap());
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(info, Some(ProcessInfo { pid, parent: Some(getpid()), is_stopped: true, name: "sleep".to_owned() }));
+        assert!(marked == [pid] && descendants.contains(&pid), "{marked:?}, {descendants:?}");
+        assert_eq!(ProcessInfo::of(pid), None);
     }
 }

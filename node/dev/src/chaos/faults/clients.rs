@@ -71,8 +71,8 @@ impl Injection<'_> {
             holders.iter().find_map(|it| Some((processes.iter().find(|process| process.uses(it.lease.id))?, it)));
         let process =
             holder.map(|(process, _)| process).or(self.step.choose(&processes)).ok_or(FaultError::NoProcess)?;
-        let name = process.describe().await;
-        let frozen = process.freeze().await?;
+        let name = process.describe();
+        let frozen = process.freeze()?;
         process.sockets.iter().for_each(|socket| self.relay.hit(socket, &self.handle.hits));
         lock(&self.handle.hits).has_had_effect = Some(true);
         drop(call);
@@ -88,7 +88,7 @@ impl Injection<'_> {
             }
         }
         self.last().await;
-        frozen.resume().await;
+        frozen.resume();
         self.record(&format!("Resumed {name}."));
         Ok(())
     }

@@ -4,6 +4,10 @@ use std::fmt::Write as _;
 use std::fs;
 use std::sync::LazyLock;
 
+use procfs_core::FromRead as _;
+use procfs_core::process::Stat;
+use quorate_system::memory::Meter;
+
 /// The unit of times in `/proc`, which is the same on all architectures that Rust supports. `rustix::param` is not used,
 /// because it panics before Linux 6.4 if the program has a file capability.
 const TICKS_PER_SECOND: u64 = 100;
@@ -13,32 +17,8 @@ fn seconds(ticks: u64) -> String {
     format!("{}.{:02}", ticks / TICKS_PER_SECOND, ticks % TICKS_PER_SECOND)
 }
 
-/// Fields of /proc/self/stat after the parenthesised name, as `proc(5)` numbers them.
-struct Stat(Vec<u64>);
-
-impl Stat {
-    const USER_TICKS: usize = 14;
-    const SYSTEM_TICKS: usize = 15;
-    const THREADS: usize = 20;
-    const START_TICKS: usize = 22;
-    const VIRTUAL_BYTES: usize = 23;
-
-    fn read() -> Self {
-        let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-        // Fields that are negative or not numeric become 0. None of them is used.
-        Self(fields.split_whitespace().map(|field| field.parse().unwrap_or(0)).collect())
-    }
-
-    fn get(&self, number: usize) -> u64 {
-        self.0.get(number - 3).copied().unwrap_or(0)
-    }
-}
-
-/// Returns the number after `name` in a file of name-value lines.
-fn number(file: &str, name: &str) -> u64 {
-    let line = file.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+fn read_stat() -> Option<Stat> {
+    Stat::from_file("/proc/self/stat").ok()
 }
 
 /// Renders the process metrics in Prometheus text format.
@@ -47,15 +27,14 @@ pub(crate) fn process_metrics() -> String {
     let mut put = |name: &str, kind: &str, help: &str, value: &dyn std::fmt::Display| {
         let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
     };
-    let stat = Stat::read();
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let kibibytes = |name| 1024 * number(&status, name);
-    let cpu = seconds(stat.get(Stat::USER_TICKS) + stat.get(Stat::SYSTEM_TICKS));
-    put("process_cpu_seconds_total", "counter", "CPU time in user and system mode.", &cpu);
+    let (ticks, virtual_bytes, threads) =
+        read_stat().map_or((0, 0, 0), |it| (it.utime + it.stime, it.vsize, it.num_threads));
+    let meter = Meter::default();
+    let [resident, heap, stack] = ["VmRSS", "RssAnon", "VmStk"].map(|field| meter.bytes(field).unwrap_or(0));
+    drop(meter); // Its file must not count as an open descriptor.
+    put("process_cpu_seconds_total", "counter", "CPU time in user and system mode.", &seconds(ticks));
     put("process_start_time_seconds", "gauge", "Start time of the process, in Unix seconds.", &*START);
-    let resident = kibibytes("VmRSS:");
     put("process_resident_memory_bytes", "gauge", "Resident memory.", &resident);
-    let virtual_bytes = stat.get(Stat::VIRTUAL_BYTES);
     put("process_virtual_memory_bytes", "gauge", "Virtual memory.", &virtual_bytes);
     let limit = |resource| rustix::process::getrlimit(resource).current.unwrap_or(u64::MAX);
     let virtual_max = limit(rustix::process::Resource::As);
@@ -73,7 +52,7 @@ pub(crate) fn process_metrics() -> String {
     put("process_network_receive_bytes_total", "counter", "Bytes that this network namespace received.", &received);
     put("process_network_transmit_bytes_total", "counter", "Bytes that this network namespace sent.", &sent);
 
-    put_go(&mut put, &stat, kibibytes("RssAnon:"), kibibytes("VmStk:"), resident);
+    put_go(&mut put, threads, heap, stack, resident);
     text.push_str(
         "# HELP go_gc_duration_seconds Always 0: there is no garbage collector.\n# TYPE go_gc_duration_seconds summary\n\
          go_gc_duration_seconds_sum 0\ngo_gc_duration_seconds_count 0\n",
@@ -84,12 +63,12 @@ pub(crate) fn process_metrics() -> String {
 /// Adds the Go runtime metrics that dashboards read. Quorate has no garbage collector, so those metrics are 0.
 fn put_go(
     put: &mut impl FnMut(&str, &str, &str, &dyn std::fmt::Display),
-    stat: &Stat,
+    threads: i64,
     heap: u64,
     stack: u64,
     resident: u64,
 ) {
-    put("go_threads", "gauge", "Threads.", &stat.get(Stat::THREADS));
+    put("go_threads", "gauge", "Threads.", &threads);
     let tasks = tokio::runtime::Handle::try_current().map_or(0, |runtime| runtime.metrics().num_alive_tasks());
     put("go_goroutines", "gauge", "Tasks of the asynchronous runtime.", &tasks);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -127,8 +106,7 @@ fn put_go(
 
 /// The process's start time in Unix seconds, with two decimal places.
 static START: LazyLock<String> = LazyLock::new(|| {
-    let system = fs::read_to_string("/proc/stat").unwrap_or_default();
-    seconds(number(&system, "btime ") * TICKS_PER_SECOND + Stat::read().get(Stat::START_TICKS))
+    seconds(read_stat().map_or(0, |stat| sysinfo::System::boot_time() * TICKS_PER_SECOND + stat.starttime))
 });
 
 /// Bytes received and sent over IP, from /proc/net/netstat: a line of names, then one of numbers.
