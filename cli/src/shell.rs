@@ -7,8 +7,7 @@ use crate::escape;
 
 /// Returns `text` as one word for a POSIX shell. It adds quotes only if they are needed.
 pub(crate) fn word(text: &str) -> String {
-    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,=@".contains(c));
-    if is_plain { text.to_owned() } else { format!("'{}'", escape::name(text).replace('\'', r"'\''")) }
+    shlex::try_quote(&escape::name(text)).expect("NUL is escaped").into_owned()
 }
 
 /// Returns `text` in double quotes, which a POSIX shell and systemd's `EnvironmentFile=` read alike.
@@ -31,10 +30,10 @@ mod tests {
 
     #[test]
     fn names_from_the_cluster_stay_one_word() {
-        assert_eq!(word("m1=https://a.example:2380,b"), "m1=https://a.example:2380,b");
+        assert_eq!(word("https://a.example:2380"), "https://a.example:2380");
         assert_eq!(
-            ["", "a b", "it's $x", "http://[::1]:2380", "a\nb"].map(word),
-            ["''", "'a b'", r"'it'\''s $x'", "'http://[::1]:2380'", r"'a\nb'"]
+            ["", "a b", "it's $x", "http://[::1]:2380", "a\nb\0", "it's !!"].map(word),
+            ["''", "'a b'", r#""it's "'$x'"#, "'http://[::1]:2380'", r#""a\\nb\\x00""#, r#""it's "'!!'"#]
         );
     }
 

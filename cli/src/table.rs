@@ -3,6 +3,11 @@
 //! The comfy-table crate is not used, because it puts the odd space of a centred header on the left, and etcdctl puts
 //! it on the right.
 
+use std::borrow::Cow;
+
+use textwrap::{Options, WordSplitter};
+use unicode_width::UnicodeWidthStr as _;
+
 use crate::escape;
 
 /// The width at which the sentences in a cell are wrapped.
@@ -48,7 +53,7 @@ impl Table {
     /// Renders the table. Headers are centred, and cells are right-aligned unless [`left`](Self::left) was called.
     pub fn render(&self) -> String {
         let widths: Vec<usize> = (0..self.header.len())
-            .map(|i| std::iter::once(&self.header).chain(&self.rows).map(|row| width(&row[i])).max().unwrap_or(0))
+            .map(|i| std::iter::once(&self.header).chain(&self.rows).map(|row| row[i].width()).max().unwrap_or(0))
             .collect();
         let rule = |left, middle, right| {
             let bars: Vec<String> = widths.iter().map(|w| "─".repeat(w + 2)).collect();
@@ -71,36 +76,21 @@ impl Table {
 
 /// Wraps `text` to this many columns. A longer word gets a line of its own.
 pub(crate) fn wrap(text: &str, columns: usize) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("there is one from the beginning");
-        if line.is_empty() {
-            line.push_str(word);
-        } else if width(line) + 1 + width(word) <= columns {
-            line.push(' ');
-            line.push_str(word);
-        } else {
-            lines.push(word.to_owned());
-        }
-    }
-    lines
-}
-
-fn width(text: &str) -> usize {
-    text.chars().count()
+    let options = Options::new(columns).break_words(false).word_splitter(WordSplitter::NoHyphenation);
+    textwrap::wrap(text, options).into_iter().map(Cow::into_owned).collect()
 }
 
 fn centre(text: &str, columns: usize) -> String {
-    let free = columns - width(text);
+    let free = columns - text.width();
     format!("{}{text}{}", " ".repeat(free / 2), " ".repeat(free - free / 2))
 }
 
 fn left(text: &str, columns: usize) -> String {
-    format!("{text}{}", " ".repeat(columns - width(text)))
+    format!("{text}{}", " ".repeat(columns - text.width()))
 }
 
 fn right(text: &str, columns: usize) -> String {
-    format!("{}{text}", " ".repeat(columns - width(text)))
+    format!("{}{text}", " ".repeat(columns - text.width()))
 }
 
 #[cfg(test)]
@@ -119,6 +109,13 @@ mod tests {
 └─────────────────┴────────────┴───────────────┘
 ";
         assert_eq!(table.render(), expected);
+    }
+
+    #[test]
+    fn wide_characters_take_two_columns() {
+        let mut table = Table::new(&["NAME"]);
+        table.row(vec!["東京都".into()]);
+        assert_eq!(table.render(), "┌────────┐\n│  NAME  │\n├────────┤\n│ 東京都 │\n└────────┘\n");
     }
 
     #[test]

@@ -189,7 +189,7 @@ async fn digest(node: &Node, revision: i64) -> String {
     for kv in kv.range(keys("\0", "\0", revision)).await.unwrap().into_inner().kvs {
         [&kv.key[..], b"\n", &kv.value[..], b"\n"].iter().for_each(|bytes| digest.update(bytes));
     }
-    digest.finalize().iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+    hex::encode(digest.finalize())
 }
 
 /// Starts the member `one-merged` of `release`. It got 30,000 keys, 20,000 overwrites, a range delete, a compaction at

@@ -63,8 +63,7 @@ async fn a_call_has_a_span_that_continues_its_clients_trace() {
     let names = resource.resource.unwrap().attributes;
     assert_eq!(texts(&names), [("service.instance.id", "one"), ("service.name", "store")].into());
     let [span] = &resource.scope_spans[0].spans[..] else { panic!("{:?}", resource.scope_spans) };
-    let hex = |id: &[u8]| id.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    assert_eq!((hex(&span.trace_id), hex(&span.parent_span_id)), (trace.to_owned(), parent.to_owned()));
+    assert_eq!((hex::encode(&span.trace_id), hex::encode(&span.parent_span_id)), (trace.to_owned(), parent.to_owned()));
     assert_eq!(span.name, "etcdserverpb.KV/Range");
     assert_eq!(texts(&span.attributes)["rpc.response.status_code"], "OUT_OF_RANGE");
     assert!(span.end_time_unix_nano > span.start_time_unix_nano);

@@ -14,7 +14,7 @@ fn a_released_export_gives_the_keys_that_its_cluster_had() {
         let file = format!("{FILES}/export.jsonl");
         assert_eq!(quoratectl(shell.0, &["import", &file]).output().unwrap().stdout, b"Done: 5 created.\n");
         let keys = quoratectl(shell.0, &["get", "app/", "--prefix"]).output().unwrap().stdout;
-        let sum = String::from_iter(Sha256::digest(keys).iter().map(|byte| format!("{byte:02x}")));
+        let sum = hex::encode(Sha256::digest(keys));
         assert_eq!(sum, "4fbb3bc851a864286b8cfccf9a5b0d5a282d1062cec29e4ed9cf8c8496bd89ed");
         let released = std::fs::read_to_string(file).unwrap();
         assert_eq!(shell.ok("export app/"), released.replace("\"revision\":6", "\"revision\":2"));

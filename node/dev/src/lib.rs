@@ -137,6 +137,11 @@ fn print(text: &str) {
     let _ = io::stdout().write_all(format!("{text}\n").as_bytes());
 }
 
+/// Quotes an argument or a path for a shell, if it needs that.
+fn quote(word: &str) -> String {
+    shlex::try_quote(word).expect("arguments and paths have no NUL").into_owned()
+}
+
 /// Runs the cluster until SIGINT or SIGTERM arrives, and returns that signal.
 ///
 /// Other signals keep their default action, so `nohup` works. If one of them kills the parent, the members are
@@ -260,7 +265,7 @@ fn banner(Started { cluster, tls, console_port, .. }: &Started, options: &Option
         export += &format!("  unset {name}\n");
     }
     for (name, path) in tls.iter().flat_map(Tls::variables) {
-        export += &format!("  export {name}='{}'\n", path.replace('\'', r"'\''"));
+        export += &format!("  export {name}={}\n", quote(&path));
     }
     let (data, fate) = (cluster.data_path().display(), if options.data_dir.is_some() { "kept" } else { "deleted" });
     format!(

@@ -374,6 +374,7 @@ mod tests {
                 };
                 assert_eq!(plan.may_revoke, may_revoke, "{line}");
                 line = fixture.chaos.unwrap().command_line(1, plan.only.as_deref()).replace("quorate dev", "");
+                line = shlex::split(&line).unwrap().join(" ");
                 assert!(line.contains("--steps=1:Put@0.00s,1:Txn@0.00s,7@2.00s"), "{line}");
             }
         }

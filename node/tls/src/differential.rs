@@ -40,8 +40,8 @@ fn compare(kind: &str, check: impl Fn([&str; 5]) -> Result<bool, String>) {
     assert!(valid >= count / 5, "only {valid} of {count} cases were valid");
 }
 
-fn bytes(hex: &str) -> Vec<u8> {
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+fn bytes(text: &str) -> Vec<u8> {
+    hex::decode(text).unwrap()
 }
 
 fn list(field: &str) -> Vec<CertificateDer<'static>> {

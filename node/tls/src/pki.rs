@@ -54,7 +54,7 @@ impl Cert {
             der: der.to_vec(),
             subject: parsed.subject_text(),
             issuer: parsed.issuer_text(),
-            serial: hex(parsed.serial()),
+            serial: hex::encode(parsed.serial()),
             hosts: names.dns.iter().map(ToString::to_string).chain(names.ips.iter().map(IpAddr::to_string)).collect(),
             not_before,
             not_after,
@@ -136,9 +136,5 @@ pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 /// # Errors
 /// The file cannot be read, is too long, or is malformed.
 pub fn revoked(path: &Path) -> Result<Vec<String>, TlsError> {
-    Ok(files::revoked_serials(path, &read(path)?)?.iter().map(|serial| hex(serial)).collect())
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    Ok(files::revoked_serials(path, &read(path)?)?.iter().map(hex::encode).collect())
 }

@@ -12,7 +12,6 @@ use tracing::warn;
 
 use crate::Stream;
 use crate::certificate::Certificate;
-use crate::pki::hex;
 use crate::refusal::Refusal;
 
 /// The serial numbers in the revocation lists that are currently in use.
@@ -42,8 +41,8 @@ impl Revocable {
         if self.refusal.is_none() && self.revoked.has_changed().unwrap_or(false) {
             let revoked = self.revoked.borrow_and_update();
             if let Some(serial) = self.serials.iter().find(|serial| revoked.contains(*serial)) {
-                warn!(serial = hex(serial), "closing a connection, because its certificate has been revoked");
-                self.refusal = Some(Refusal::Revoked(hex(serial)));
+                warn!(serial = hex::encode(serial), "closing a connection, because its certificate has been revoked");
+                self.refusal = Some(Refusal::Revoked(hex::encode(serial)));
             }
         }
         match &self.refusal {

@@ -19,7 +19,6 @@ use crate::chain::{self, Authorities, Purpose};
 use crate::der::{Der, SEQUENCE};
 use crate::handshake::HandshakeError;
 use crate::name::AllowedNames;
-use crate::pki::hex;
 use crate::provider_algorithms;
 use crate::refusal::Refusal;
 
@@ -126,7 +125,7 @@ impl Verifier {
         self.allowed.check(leaf)?;
         let mut serials = others.iter().chain([leaf]).map(Certificate::serial);
         match serials.find(|serial| self.revoked.contains(*serial)) {
-            Some(serial) => Err(Refusal::Revoked(hex(serial))),
+            Some(serial) => Err(Refusal::Revoked(hex::encode(serial))),
             None => Ok(()),
         }
     }

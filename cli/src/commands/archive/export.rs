@@ -22,6 +22,7 @@ use crate::flags::{Args, Flag};
 use crate::json::Object;
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
+use crate::shell;
 
 pub(crate) const EXPORT_FLAGS: &[Flag] = &[
     CA_FILE,
@@ -167,8 +168,7 @@ struct Summary<'a> {
 impl Show for Summary<'_> {
     fn simple(&self, _style: Style, out: &mut Text) {
         let Self { file, point: Point { revision, time, .. }, keys, bump } = *self;
-        let is_plain = file.chars().all(|c| c.is_alphanumeric() || "/._-:".contains(c));
-        let file = if is_plain { file.to_owned() } else { format!("'{}'", file.replace('\'', r"'\''")) };
+        let file = shell::word(file);
         out.line(format!("Exported revision {revision} with {keys} keys, as of {time}"));
         out.line("To restore it, run this command for each member, with its --name, --data-dir and --initial-* flags:");
         out.line(format!("  quoratectl snapshot restore {file} --bump-revision {bump} --mark-compacted"));

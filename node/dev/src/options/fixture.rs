@@ -11,6 +11,7 @@ use quorate_member::rpc::Rpc;
 use super::{FLAGS, Options, UsageError};
 use crate::chaos::{Fault, Plan, Turn};
 use crate::cluster::Action;
+use crate::quote;
 
 /// The flags that need `--chaos`, apart from [`PLAN_FLAGS`].
 const RUN_FLAGS: [&str; 8] = ["seed", "seeds", "timeline", "json", "junit", "shrink", "shrink-for", "require-faults"];
@@ -158,12 +159,6 @@ impl Chaos {
         let requirement = if self.requires_faults && only.is_none() { " --require-faults" } else { "" };
         format!("quorate dev --chaos --seed={seed}{requirement}{} -- {}", flags.concat(), self.command)
     }
-}
-
-/// Quotes `word` for a shell, if it needs that.
-fn quote(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:,=@+".contains(it));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Parses the items of `--steps`, which have the form `NUMBER[:METHOD][@TIME]`.

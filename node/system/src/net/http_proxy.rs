@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Once;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tracing::info;
@@ -100,9 +101,9 @@ impl<'a> HttpProxy<'a> {
         }
         let encode = |user: &str| {
             let (name, password) = user.split_once(':').unwrap_or((user, ""));
-            unescape(&format!("{name}:{password}")).map(|bytes| BASE64_STANDARD.encode(bytes)).ok_or_else(invalid)
+            BASE64_STANDARD.encode(Vec::from_iter(percent_decode_str(&format!("{name}:{password}"))))
         };
-        Ok(Self { host, port: port.unwrap_or(DEFAULT_PORT), credentials: user.map(encode).transpose()? })
+        Ok(Self { host, port: port.unwrap_or(DEFAULT_PORT), credentials: user.map(encode) })
     }
 
     /// Opens a connection to `host` through the proxy, which resolves the name.
@@ -137,18 +138,6 @@ async fn exchange(stream: &mut TcpStream, request: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&response).lines().next().unwrap_or_default().to_owned())
 }
 
-/// Decodes the `%XX` escapes of a URL. Returns `None` if one is malformed.
-fn unescape(text: &str) -> Option<Vec<u8>> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2).filter(|_| !part.starts_with('+'))?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend(rest.bytes());
-    }
-    Some(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,7 +160,8 @@ mod tests {
         let parse = |url| HttpProxy::parse(url).ok().map(|proxy| (proxy.host, proxy.port, proxy.credentials));
         assert_eq!(parse("p:3128\r"), Some(("p", 3128, None)));
         assert_eq!(parse("HTTP://u:a%40b@[::1]/"), Some(("::1", 80, Some(BASE64_STANDARD.encode("u:a@b")))));
-        for url in ["socks5://p:1", "https://p", "http://", "http://p:x", "http://u:%4@p"] {
+        assert_eq!(parse("http://u:5%x@p"), Some(("p", 80, Some(BASE64_STANDARD.encode("u:5%x")))));
+        for url in ["socks5://p:1", "https://p", "http://", "http://p:x"] {
             assert_eq!(parse(url), None, "{url}");
         }
     }

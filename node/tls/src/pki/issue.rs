@@ -14,7 +14,7 @@ use rustls::SignatureScheme;
 use rustls::pki_types::{AlgorithmIdentifier, PrivateKeyDer, alg_id};
 use rustls::sign::SigningKey;
 
-use super::{Cert, hex};
+use super::Cert;
 use crate::certificate::AUTHORITY_KEY_ID;
 use crate::der::{
     BIT_STRING, Der, GENERALIZED_TIME, INTEGER, OCTET_STRING, OID, SEQUENCE, UTC_TIME, constructed, primitive,
@@ -102,7 +102,7 @@ impl Authority {
     pub fn generate(name: &str, validity: RangeInclusive<i64>) -> Result<(Self, String), IssueError> {
         let pair = KeyPair::generate()?;
         let mut params = CertificateParams::default();
-        params.distinguished_name = subject(DnType::CommonName, &format!("{name} {}", hex(&random::<4>()?)));
+        params.distinguished_name = subject(DnType::CommonName, &format!("{name} {}", hex::encode(random::<4>()?)));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyCertSign, CrlSign];
         let key = Key(provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(pair.serialize_der().into()))?);
