@@ -11,7 +11,7 @@ use std::time::Duration;
 pub use quorate_doctor::Cause;
 use quorate_doctor::cause::Problem;
 pub(crate) use quorate_doctor::cause::{DISK_SPACE, MEMORY};
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, Trust};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -82,7 +82,7 @@ async fn connect(config: &Config, endpoint: &str) -> Result<(), ConnectError> {
 
 /// Whether the server at the plain-text `endpoint` responds to a TLS handshake.
 async fn speaks_tls(config: &Config, endpoint: &str) -> bool {
-    let Ok(connector) = Connector::new(&Files::default(), Trust::Anyone, TlsVersion::Tls12, TlsVersion::Tls13) else {
+    let Ok(connector) = Connector::new(&Files::default(), Trust::Anyone, Options::default()) else {
         return false;
     };
     let endpoint = match endpoint.trim().strip_prefix("unix:") {

@@ -251,9 +251,9 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
         .map_err(|failure| Failed { failure, advice: advice::of_unknown_command(&program, &raw) })?;
     let own = if matches!(found, Found::Nothing) { program.own_flags() } else { found.flags() };
     let flags = || own.iter().chain(program.global_flags()).chain([&global::HELP_FLAG]);
-    let mut args = Args::parse(flags(), &rest).map_err(|error| Failed {
-        failure: program.misuse(&error, &found),
-        advice: advice::of_flag(flags(), &error),
+    let mut args = Args::parse(flags(), &rest).map_err(|error| {
+        let message = error.to_string();
+        Failed { failure: program.misuse(&message, &found), advice: advice::of_flag(flags(), &message) }
     })?;
     if let (Found::Group(group), Some(typed), false) = (&found, args.positional().first(), args.bool("help")) {
         stray_word::check(&program, group, typed)?;

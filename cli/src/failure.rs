@@ -19,8 +19,8 @@ pub type Result<T> = std::result::Result<T, Failure>;
 
 impl Failure {
     /// A general error, such as a rejected request (exit code 1).
-    pub fn error(message: impl Into<String>) -> Failure {
-        Failure { code: 1, message: Some(message.into()) }
+    pub fn error(message: impl ToString) -> Failure {
+        Failure { code: 1, message: Some(message.to_string()) }
     }
 
     /// A failed connection (exit code 2). For some commands, etcdctl uses this code for any failed call.
@@ -44,8 +44,8 @@ impl Failure {
     }
 
     /// Invalid arguments (exit code 128).
-    pub fn bad_args(message: impl Into<String>) -> Failure {
-        Failure { code: 128, message: Some(message.into()) }
+    pub fn bad_args(message: impl ToString) -> Failure {
+        Failure { code: 128, message: Some(message.to_string()) }
     }
 
     /// Exit code `code` without a message.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_system::dns::{Offer, offers};
 use quorate_system::secrets::{redact, shown_value};
-use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, TlsError, Trust};
 use tokio::runtime::Handle;
 
 use crate::client::Config;
@@ -273,7 +273,7 @@ fn tls(tool: Tool, args: &Args, endpoints: &[String]) -> Result<(Connector, bool
     if !is_secure && !endpoints.iter().any(|it| it.starts_with("https://") || it.starts_with("unixs:")) {
         return Ok((Connector::plain(), false));
     }
-    match Connector::new(&files, trust, TlsVersion::Tls12, TlsVersion::Tls13) {
+    match Connector::new(&files, trust, Options::default()) {
         Ok(connector) => Ok((connector, is_secure)),
         // With an empty CA file, etcdctl trusts no server and exits as for a failed call.
         Err(error @ TlsError::Empty { .. }) if files.cert.is_none() => Err(Failure::error(tls_text(tool, error))),

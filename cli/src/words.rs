@@ -27,7 +27,7 @@ pub enum SplitError {
 /// # Errors
 /// A quote is not closed, double quotes contain an invalid escape or bytes that are not UTF-8, or the line has more than
 /// 4096 words.
-pub fn try_split(line: &[u8]) -> Result<Vec<Word>, SplitError> {
+pub fn split(line: &[u8]) -> Result<Vec<Word>, SplitError> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
     while !rest.is_empty() {
         if words.len() == WORDS_MAX {
@@ -39,29 +39,6 @@ pub fn try_split(line: &[u8]) -> Result<Vec<Word>, SplitError> {
         rest = tail.trim_ascii_start();
     }
     Ok(words)
-}
-
-/// The words of `line`, for text that is known to be well-formed. Use [`try_split`] for input.
-///
-/// A quote without its partner is left out, and what follows it is unquoted. A word with an invalid escape keeps its
-/// backslashes.
-pub fn split(line: &str) -> Vec<Word> {
-    let (mut words, mut rest) = (Vec::new(), line.as_bytes().trim_ascii_start());
-    while let [first, inside @ ..] = rest {
-        let tail = match (first_word(rest), closing_quote(inside)) {
-            (Ok((word, tail)), _) => {
-                words.push(word);
-                tail
-            }
-            (Err(_), Some(end)) if *first == b'"' => {
-                words.push(inside[..end].to_vec());
-                &inside[end + 1..]
-            }
-            (Err(_), _) => inside,
-        };
-        rest = tail.trim_ascii_start();
-    }
-    words
 }
 
 /// The word at the start of `text`, and the rest. As in etcdctl, only ASCII white space ends an unquoted word.
@@ -103,7 +80,7 @@ fn closing_quote(text: &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     fn split(line: &str) -> Vec<String> {
-        super::split(line).into_iter().map(|word| String::from_utf8(word).unwrap()).collect()
+        super::split(line.as_bytes()).unwrap().into_iter().map(|word| String::from_utf8(word).unwrap()).collect()
     }
 
     #[test]
@@ -111,11 +88,9 @@ mod tests {
         assert_eq!(split(r#"put  k1 "v1 \n x""#), ["put", "k1", "v1 \n x"]);
         assert_eq!(split(r#"put 'a "b' "c \"d\"" --lease=1"#), ["put", r#"a "b"#, r#"c "d""#, "--lease=1"]);
         assert_eq!(split(r#"get """#), ["get", ""]);
-        assert_eq!(split(r#"put a "x"#), ["put", "a", "x"]);
         assert_eq!(split("  "), Vec::<String>::new());
         assert_eq!(split("a\"b c"), ["a\"b", "c"]);
-        assert_eq!(super::split(r#""\xff""#), [b"\xff"]);
-        assert_eq!(split(r#"del "CORP\jdoe/""#), ["del", r"CORP\jdoe/"]);
+        assert_eq!(super::split(br#""\xff""#).unwrap(), [b"\xff"]);
     }
 
     #[test]
@@ -127,14 +102,14 @@ mod tests {
             (b"put a \"caf\xe9\"", "must be UTF-8"),
             (&b"a ".repeat(4097), "limit of 4096 words"),
         ] {
-            let error = super::try_split(line).unwrap_err().to_string();
+            let error = super::split(line).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
     }
 
     #[test]
     fn words_keep_their_bytes() {
-        let words = super::try_split(b"caf\xe9 '\xff\\' a\xc2\xa0b\x0bc").unwrap();
+        let words = super::split(b"caf\xe9 '\xff\\' a\xc2\xa0b\x0bc").unwrap();
         assert_eq!(words, [&b"caf\xe9"[..], b"\xff\\", b"a\xc2\xa0b\x0bc"]);
     }
 }

@@ -94,7 +94,7 @@ fn run_with(vars: &[(&str, &str)], binary: &Path, endpoint: &str, line: &str) ->
         .envs(vars.iter().copied())
         .arg("--endpoints")
         .arg(endpoint)
-        .args(quorate_cli::words::split(words).into_iter().map(OsString::from_vec))
+        .args(quorate_cli::words::split(words.as_bytes()).unwrap().into_iter().map(OsString::from_vec))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

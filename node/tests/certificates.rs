@@ -24,7 +24,7 @@ async fn is_accepted(port: u16, mut connector: Connector) -> Result<(), String> 
 
 fn tls12(files: &Files) -> Connector {
     let options = Options::versions(TlsVersion::Tls12, TlsVersion::Tls12);
-    Connector::with_options(files, Trust::Anyone, options).unwrap()
+    Connector::new(files, Trust::Anyone, options).unwrap()
 }
 
 /// A single member whose clients must have a certificate.
@@ -79,7 +79,7 @@ async fn a_revocation_ends_the_open_connections_of_that_certificate() {
     let node = serving(folder.path(), &numbered(100), &[("--client-crl-file", list.display().to_string())]);
     let open = async |serial, crl| {
         let options = Options { crl, ..Options::versions(TlsVersion::Tls12, TlsVersion::Tls13) };
-        let mut connector = Connector::with_options(&numbered(serial), Trust::Verified, options).unwrap().for_http1();
+        let mut connector = Connector::new(&numbered(serial), Trust::Verified, options).unwrap().for_http1();
         let url = format!("https://127.0.0.1:{}", node.client_port).parse().unwrap();
         let stream = connector.call(url).await.unwrap().into_inner();
         (connector, stream)

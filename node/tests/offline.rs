@@ -59,7 +59,7 @@ fn data_directories_of_quorate_are_read_with_what_is_only_in_their_log() {
         assert_eq!(names(&data_dir), ["member"]);
 
         let (restored, wal_dir) = (folder.path().join("new/m1"), folder.path().join("log"));
-        restore(&plan(&data_dir, &restored, Some(wal_dir.clone())), &mut go_on).unwrap();
+        restore(&plan(&data_dir, &restored, Some(wal_dir.clone())), &mut go_on, &mut |_| {}).unwrap();
         assert_eq!(hash(&restored, None), expected);
         assert_eq!(names(&restored), ["member"]);
         assert!(names(&wal_dir).iter().any(|name| name.ends_with(".wal")), "{:?}", names(&wal_dir));
@@ -73,7 +73,7 @@ fn a_restore_from_a_killed_etcd_has_the_writes_that_are_only_in_its_log() {
         let revision = |source: &Path, target: &str, skip_log| {
             let options =
                 Restore { skip_hash_check: true, skip_log, ..plan(source, &folder.path().join(target), None) };
-            restore(&options, &mut go_on).map(|done| done.revision.0).map_err(|error| error.to_string())
+            restore(&options, &mut go_on, &mut |_| {}).map(|done| done.revision.0).map_err(|error| error.to_string())
         };
         assert_eq!(revision(&data_dir, "from-directory", false), Ok(367), "{version}");
         assert_eq!(revision(&etcd_database(&data_dir), "from-database", false), Ok(367), "{version}");
@@ -123,17 +123,17 @@ fn a_refused_restore_leaves_nothing_and_changes_nothing() {
     for target in ["empty", "new/deep", "new/"] {
         let wal_dir = Some(path("new-log"));
         let options = Restore { skip_hash_check: true, ..plan(&path("short"), &path(target), wal_dir) };
-        restore(&options, &mut go_on).unwrap_err();
+        restore(&options, &mut go_on, &mut |_| {}).unwrap_err();
         assert_eq!(names(folder.path()), before, "{target}");
     }
-    let refused = restore(&plan(&data_dir, &path("new"), Some(path("log"))), &mut go_on).unwrap_err();
+    let refused = restore(&plan(&data_dir, &path("new"), Some(path("log"))), &mut go_on, &mut |_| {}).unwrap_err();
     assert!(matches!(refused, RestoreError::WalDir(_)), "{refused}");
-    let refused = restore(&plan(&data_dir, &data_dir, None), &mut go_on).unwrap_err();
+    let refused = restore(&plan(&data_dir, &data_dir, None), &mut go_on, &mut |_| {}).unwrap_err();
     assert!(matches!(refused, RestoreError::Occupied(_)), "{refused}");
-    restore(&plan(&data_dir, &path("new"), None), &mut |_, _| ControlFlow::Break(())).unwrap_err();
+    restore(&plan(&data_dir, &path("new"), None), &mut |_, _| ControlFlow::Break(()), &mut |_| {}).unwrap_err();
     assert_eq!(names(folder.path()), before);
     fs::create_dir_all(path("empty/restoring/member")).unwrap(); // Of a process that was killed.
     assert!(matches!(DataDir::open(&path("empty")), Err(DataDirError::Incomplete(_))));
-    restore(&plan(&data_dir, &path("empty"), None), &mut go_on).unwrap();
+    restore(&plan(&data_dir, &path("empty"), None), &mut go_on, &mut |_| {}).unwrap();
     assert_eq!(names(&path("empty")), ["member"]);
 }

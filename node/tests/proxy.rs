@@ -188,7 +188,7 @@ async fn the_gateway_skips_a_hung_server_that_it_cannot_probe() {
     let gateway = Proxy::start(folder.path(), "gateway", "ready to proxy client requests", &endpoints, &[]);
     servers[0].process.pause().unwrap();
     for _ in 0..3 {
-        let connector = Connector::new(&files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13).unwrap();
+        let connector = Connector::new(&files, Trust::Verified, Options::default()).unwrap();
         let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", gateway.port)).unwrap();
         let connected = tokio::time::timeout(Duration::from_secs(30), endpoint.connect_with_connector(connector)).await;
         KvClient::new(connected.unwrap().unwrap()).put(put("k", "v")).await.unwrap();
@@ -473,7 +473,7 @@ async fn clients_reach_a_proxy_by_tls_as_its_flags_say() {
     let put = async |proxy: &Proxy, files: &Files, trust: Trust, suite: &str| {
         let (cipher_suites, _) = CipherSuites::parse(&[suite.to_owned()]).unwrap();
         let options = Options { cipher_suites, ..Options::versions(TlsVersion::Tls12, TlsVersion::Tls12) };
-        let connector = Connector::with_options(files, trust, options).unwrap();
+        let connector = Connector::new(files, trust, options).unwrap();
         let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", proxy.port)).unwrap();
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| format!("{error:?}"))?;
         KvClient::new(channel).put(put("k", "v")).await.map(drop).map_err(|status| status.to_string())

@@ -101,7 +101,8 @@ fn plan_with_token(node: &Node, file: &Path, token: &str) -> Restore {
 }
 
 pub(crate) fn restored(nodes: &[Node], file: &Path) -> Imported {
-    let done: Vec<Imported> = nodes.iter().map(|node| restore(&plan(node, file), &mut go_on).unwrap()).collect();
+    let done: Vec<Imported> =
+        nodes.iter().map(|node| restore(&plan(node, file), &mut go_on, &mut |_| {}).unwrap()).collect();
     assert!(done.iter().all(|other| *other == done[0]), "the same state everywhere, its hash included: {done:?}");
     done[0]
 }
@@ -144,7 +145,7 @@ async fn a_cluster_is_restored_from_a_members_snapshot() {
     // A single member that goes back to the backup stays out: what it holds is not the others' past.
     nodes[2].kill();
     fs::remove_dir_all(nodes[2].data_dir()).unwrap();
-    restore(&plan(&nodes[2], &file), &mut go_on).unwrap();
+    restore(&plan(&nodes[2], &file), &mut go_on, &mut |_| {}).unwrap();
     nodes[2].start();
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(nodes[2].log().matches("ready to serve client requests").count(), 1, "{}", nodes[2].log());
@@ -188,7 +189,7 @@ async fn restored_members_do_not_need_the_token_of_the_restore() {
     let mut nodes = cluster(folder.path(), 3);
     let plans: Vec<Restore> = nodes.iter().map(|node| plan_with_token(node, &file, "other")).collect();
     for plan in &plans {
-        restore(plan, &mut go_on).unwrap();
+        restore(plan, &mut go_on, &mut |_| {}).unwrap();
     }
     let expected: Vec<u64> = plans[0].initial_cluster.members.iter().map(|member| member.id.0).collect();
     for start in 1..=2 {
@@ -285,7 +286,7 @@ async fn a_watch_may_start_at_the_revision_that_a_restore_has_bumped() {
     save(&nodes[0], &file).await;
     nodes[0].kill();
     fs::remove_dir_all(nodes[0].data_dir()).unwrap();
-    let done = restore(&Restore { bump: Some(1000), ..plan(&nodes[0], &file) }, &mut go_on).unwrap();
+    let done = restore(&Restore { bump: Some(1000), ..plan(&nodes[0], &file) }, &mut go_on, &mut |_| {}).unwrap();
     assert_eq!((done.revision.0, done.floor.0), (1002, 1002));
     nodes[0].start();
     nodes[0].wait_ready(2);
@@ -309,7 +310,7 @@ async fn a_snapshot_that_cannot_be_trusted_leaves_nothing_behind() {
     let file = folder.path().join("backup.db");
     save(&nodes[0], &file).await;
     let whole = fs::read(&file).unwrap();
-    let occupied = restore(&plan(&nodes[0], &file), &mut go_on).unwrap_err();
+    let occupied = restore(&plan(&nodes[0], &file), &mut go_on, &mut |_| {}).unwrap_err();
     assert!(matches!(&occupied, RestoreError::Occupied(path) if *path == nodes[0].data_dir()), "{occupied}");
     nodes[0].kill();
     fs::remove_dir_all(nodes[0].data_dir()).unwrap();
@@ -317,8 +318,9 @@ async fn a_snapshot_that_cannot_be_trusted_leaves_nothing_behind() {
 
     let refused = |bytes: &[u8], skip_hash_check| {
         fs::write(&file, bytes).unwrap();
-        let error =
-            restore(&Restore { skip_hash_check, ..plan(&nodes[0], &file) }, &mut go_on).unwrap_err().to_string();
+        let error = restore(&Restore { skip_hash_check, ..plan(&nodes[0], &file) }, &mut go_on, &mut |_| {})
+            .unwrap_err()
+            .to_string();
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), before, "something is left after: {error}");
         error
     };
@@ -337,7 +339,8 @@ async fn a_snapshot_that_cannot_be_trusted_leaves_nothing_behind() {
     fs::write(&file, &whole[..whole.len() - 32]).unwrap();
     // A shell completes the names of folders with a slash.
     let data_dir = nodes[0].data_dir().join("");
-    let done = restore(&Restore { skip_hash_check: true, data_dir, ..plan(&nodes[0], &file) }, &mut go_on).unwrap();
+    let done = restore(&Restore { skip_hash_check: true, data_dir, ..plan(&nodes[0], &file) }, &mut go_on, &mut |_| {})
+        .unwrap();
     assert_eq!(done.revision.0, 2);
     assert!(nodes[0].data_dir().join("member").is_dir());
 }
@@ -398,7 +401,8 @@ async fn a_cluster_migrates_from_etcd_and_back() {
     let from = folder.path().join("theirs.db");
     run(&format!("snapshot save {}", from.display()));
     let running =
-        restore(&plan(&cluster(folder.path(), 1)[0], &folder.path().join("theirs.etcd")), &mut go_on).unwrap_err();
+        restore(&plan(&cluster(folder.path(), 1)[0], &folder.path().join("theirs.etcd")), &mut go_on, &mut |_| {})
+            .unwrap_err();
     assert!(
         running.to_string().ends_with("is in use: stop etcd first, or take a snapshot with `etcdctl snapshot save`"),
         "{running}"

@@ -14,7 +14,7 @@ use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_launcher::programs;
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, TlsVersion, Trust};
 use rcgen::{DistinguishedName, date_time_ymd};
 use tonic::transport::{Channel, Endpoint};
 
@@ -95,7 +95,8 @@ async fn mutual_tls_rejects_clients_and_peers_without_a_valid_certificate() {
     let misled = Files { trusted_ca: Some(theirs.folder.join("ca.pem")), ..client.clone() };
     let error = put(&nodes[0], connector(&misled)).await.unwrap_err();
     assert!(error.contains("UnknownAuthority"), "{error}");
-    let careless = Connector::new(&client, Trust::Anyone, TlsVersion::Tls12, TlsVersion::Tls12).unwrap();
+    let careless =
+        Connector::new(&client, Trust::Anyone, Options::versions(TlsVersion::Tls12, TlsVersion::Tls12)).unwrap();
     put(&nodes[0], careless).await.unwrap();
 
     // Plain HTTP to an https port is told so, and disturbs nobody.
@@ -300,7 +301,9 @@ async fn a_certificate_of_version_1_is_accepted() {
     let (cert, key) = (Some(data.join("version1.pem")), Some(data.join("version1.key")));
     let client = Files { cert, key, trusted_ca: Some(ours.folder.join("ca.pem")) };
     for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
-        put(&node, Connector::new(&client, Trust::Verified, version, version).unwrap()).await.unwrap();
+        put(&node, Connector::new(&client, Trust::Verified, Options::versions(version, version)).unwrap())
+            .await
+            .unwrap();
     }
 }
 

@@ -214,18 +214,6 @@ impl Client {
         revoked.await.map(drop)
     }
 
-    /// Opens a watch stream. (etcd: Watch)
-    ///
-    /// # Errors
-    /// The connection fails, or the server rejects the stream.
-    pub async fn watch_stream(
-        &self,
-        requests: impl tokio_stream::Stream<Item = WatchRequest> + Send + 'static,
-    ) -> Result<tonic::Streaming<WatchResponse>, Status> {
-        let (attempt, token) = self.attempt_stream().await?;
-        self.watch_on(attempt, token.as_deref(), requests).await
-    }
-
     /// Waits for an endpoint for a stream, without a timeout. Returns the attempt and its token.
     pub(crate) async fn attempt_stream(&self) -> Result<(Attempt, Option<String>), Status> {
         self.attempt(&mut Progress::new(Call::new(Kind::Stream, None))).await

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     fn route_of(line: &str) -> Route {
-        route(&Program::named("quoratectl"), &crate::words::split(line), &BTreeMap::new())
+        route(&Program::named("quoratectl"), &crate::words::split(line.as_bytes()).unwrap(), &BTreeMap::new())
     }
 
     /// Checks the route of each of the `lines`, which are separated by semicolons.

@@ -89,7 +89,7 @@ pub(super) async fn history(context: &Context) -> Result<()> {
         }
         span
     };
-    let (mut replay, mut clock) = (Replay::start_with(&history, span.base, prev_kv).await?, Clock::default());
+    let (mut replay, mut clock) = (Replay::start(&history, span.base, prev_kv).await?, Clock::default());
     let needs_times = is_dated && span.base < span.last;
     let timeline = needs_times.then(|| block_in_place(|| archive.open()?.only_timeline())).transpose()?;
     while let Some(changes) = replay.until(span.last).await? {

@@ -92,7 +92,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
 enum AgeError {
     /// Go's message for a value without days.
     #[error("{0}")]
-    Duration(String),
+    Duration(go::DurationError),
     #[error("expected a duration such as 1d, 36h or 90m")]
     Days,
 }

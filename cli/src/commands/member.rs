@@ -134,6 +134,6 @@ async fn member(context: &Context) -> Result<(Client, u64)> {
     member_name::resolve(context, context.only_argument(NO_MEMBER)?, bad_id).await
 }
 
-fn bad_id(why: String) -> Failure {
+fn bad_id(why: go::NumberError) -> Failure {
     Failure::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex"))
 }

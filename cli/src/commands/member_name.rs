@@ -14,7 +14,11 @@ const ID_DIGITS: usize = 16;
 
 /// Creates the client, and returns it with the ID of the member `text`. If `text` is neither a name nor a hexadecimal
 /// number, `invalid` makes the error from Go's message. etcdctl accepts only IDs.
-pub(super) async fn resolve(context: &Context, text: &str, invalid: fn(String) -> Failure) -> Result<(Client, u64)> {
+pub(super) async fn resolve(
+    context: &Context,
+    text: &str,
+    invalid: fn(go::NumberError) -> Failure,
+) -> Result<(Client, u64)> {
     let number = go::parse_uint(text, 16).map_err(invalid);
     if context.program.tool != Tool::Quoratectl || text.is_empty() || text.len() == ID_DIGITS && number.is_ok() {
         let id = number?;

@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use futures_util::future::join_all;
 use quorate_etcd::config_error::ConfigError;
 use quorate_etcd::initial_cluster::{
-    InitialCluster, are_equal_with, initial_members, may_be_equal, own_member_with, parse_url, parts,
+    InitialCluster, are_equal, initial_members, may_be_equal, own_member, parse_url, parts,
 };
 use quorate_etcd::snapshot::status as read;
 use quorate_member::service::cluster::cluster_id;
 use quorate_member::survivor::Survivor;
 use quorate_member::url::{Address, Url};
 use quorate_storage::offline;
-use quorate_storage::restore::{Restore, RestoreError, restore_with};
+use quorate_storage::restore::{self, Restore, RestoreError};
 use quorate_storage::room::Shortage;
 use quorate_system::net;
 
@@ -97,7 +97,8 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
         progress.set(written);
         if noted.signal().is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    let done = when_free(context, RestoreError::is_locked, || restore_with(&options, &mut show, &mut warn_of_shortage));
+    let done =
+        when_free(context, RestoreError::is_locked, || restore::restore(&options, &mut show, &mut warn_of_shortage));
     drop(progress);
     let done = match (done, noted.signal()) {
         (Err(_), Some(signal)) => return Err(end_by(signal)),
@@ -157,7 +158,7 @@ async fn initial_cluster(args: &Args) -> std::result::Result<InitialCluster, Con
     let found = join_all(compared.iter().copied().map(addresses)).await;
     let found: BTreeMap<&Url, _> = compared.into_iter().zip(found).collect();
     let resolve = |url: &Url| found.get(url).cloned().unwrap_or_default();
-    let member = own_member_with(&members, name, &advertised, |urls, others| are_equal_with(urls, others, resolve))?;
+    let member = own_member(&members, name, &advertised, |urls, others| are_equal(urls, others, resolve))?;
     Ok(InitialCluster { member, cluster: cluster_id(members.iter().map(|member| member.id)), members })
 }
 

@@ -169,7 +169,7 @@ fn quoted(text: &str) -> Option<Quoted<'_>> {
 /// Reads a `get`, `put` or `del` with its flags. Adds the [`kv::unnamed_keys`] of a `del` to `unnamed`.
 fn operation(line: &[u8], unnamed: &mut Vec<String>) -> Result<RequestOp> {
     let invalid = || Failure::invalid_input(format!("invalid txn request: {}", script::shown(line)));
-    let mut words = words::try_split(line).map_err(|error| Failure::invalid_input(error.to_string()))?;
+    let mut words = words::split(line).map_err(|error| Failure::invalid_input(error.to_string()))?;
     if words.len() < 2 {
         return Err(Failure::invalid_input(format!("invalid txn compare request: {}", script::shown(line))));
     }

@@ -115,7 +115,7 @@ async fn next_line(lines: &mut Option<mpsc::Receiver<Result<Vec<u8>>>>) -> Optio
 /// Carries out a line of `watch -i`. As in etcdctl, a syntax error ends the program, and other mistakes are reported.
 async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsString>>, bytes: &[u8]) -> Result<()> {
     let bytes = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-    let words = words::try_split(bytes).map_err(|error| Failure::invalid_input(error.to_string()))?;
+    let words = words::split(bytes).map_err(|error| Failure::invalid_input(error.to_string()))?;
     let line = script::shown(bytes);
     let has_key_variable = context.vars.get("ETCDCTL_WATCH_KEY").is_some_and(|key| !key.is_empty());
     match words.first().map(Vec::as_slice) {

@@ -37,13 +37,8 @@ pub(crate) struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// Starts with the first change after the revision `position`.
-    pub(crate) async fn start(history: &'a History, position: i64) -> Result<Self> {
-        Self::start_with(history, position, false).await
-    }
-
     /// Starts after the revision `position`. With `prev_kv`, each change has the key's previous state.
-    pub(crate) async fn start_with(history: &'a History, position: i64, prev_kv: bool) -> Result<Self> {
+    pub(crate) async fn start(history: &'a History, position: i64, prev_kv: bool) -> Result<Self> {
         let trusts_progress = match history.client.status(StatusRequest {}).await {
             Ok(status) => has_ordered_progress(&status.version),
             // The old versions report their status to every user.

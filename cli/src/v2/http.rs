@@ -9,7 +9,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Response, StatusCode, Uri, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use quorate_client::Boxed;
-use quorate_tls::{Connector, Files, HandshakeError, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, HandshakeError, Options, Trust};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 use tower_service::Service as _;
@@ -192,7 +192,7 @@ async fn connect(config: &Config, origin: &str) -> Result<(String, SendRequest<F
         && !config.is_secure
         && !config.endpoints.iter().any(|it| it.starts_with("https:"))
     {
-        connector = Connector::new(&Files::default(), Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13)
+        connector = Connector::new(&Files::default(), Trust::Verified, Options::default())
             .map_err(|error| Stage::Unsent.error(error))?;
     }
     let address = url.authority().map(ToString::to_string).unwrap_or_default();

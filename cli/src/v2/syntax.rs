@@ -101,7 +101,8 @@ fn parse_words(mut rest: Iter<'_, Word>, topic: &mut &'static str) -> Result<Par
             words.push(word.clone());
         }
     }
-    let mut flags = Args::parse(GLOBAL_FLAGS.iter().chain(own).chain([&HELP_FLAG]), &[""; 0]).map_err(Problem::Flag)?;
+    let mut flags = Args::parse(GLOBAL_FLAGS.iter().chain(own).chain([&HELP_FLAG]), &[""; 0])
+        .expect("an empty command line is valid");
     for Given { flag, typed, value } in given {
         let quoted = go::quote(value.as_bytes());
         flags.set(flag, value).map_err(|_| {
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     fn line(text: &str) -> Line {
-        let Parsed::Line(invocation) = parse(&crate::words::split(text)) else { panic!("{text}") };
+        let Parsed::Line(invocation) = parse(&crate::words::split(text.as_bytes()).unwrap()) else { panic!("{text}") };
         invocation.line
     }
 

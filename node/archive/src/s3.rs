@@ -15,7 +15,7 @@ use object_store::{
     ClientOptions, CredentialProvider, ObjectStore as _, ObjectStoreExt as _, RetryConfig, StaticCredentialProvider,
 };
 use quorate_member::archive::{Action, Reply};
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, Trust};
 
 use crate::credentials::{Access, CredentialSource, CredentialsFile, tidy};
 use crate::fault::{Fault, REGION_CODES};
@@ -209,14 +209,8 @@ fn variable(name: &str) -> Option<String> {
 /// Loads certificate authorities only if they may be needed, because a small container has none.
 /// `AWS_CA_BUNDLE` only adds to the system's, because it may be meant for another service.
 fn connectors(is_plain: bool, access: &Access) -> Result<Vec<Result<Connector, String>>, String> {
-    let trusting = |trusted_ca| {
-        Connector::new(
-            &Files { cert: None, key: None, trusted_ca },
-            Trust::Verified,
-            TlsVersion::Tls12,
-            TlsVersion::Tls13,
-        )
-    };
+    let trusting =
+        |trusted_ca| Connector::new(&Files { cert: None, key: None, trusted_ca }, Trust::Verified, Options::default());
     let connectors = if access.ca_file.is_some() {
         vec![trusting(access.ca_file.clone()).map_err(|error| format!("--archive-ca-file: {error}"))]
     } else if is_plain && !access.uses_instance_role {

@@ -229,7 +229,7 @@ impl UsageError {
 impl Invocation {
     /// Parses the arguments that follow `dev`.
     pub(super) fn parse(args: &[String]) -> Result<Self, UsageError> {
-        let args = Args::try_parse(FLAGS.iter().chain([&HELP]), args)?;
+        let args = Args::parse(FLAGS.iter().chain([&HELP]), args)?;
         if args.bool("help") || args.positional() == ["help"] {
             return Ok(Self::Help);
         }

@@ -8,9 +8,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use quorate_system::private;
-use quorate_tls::TlsVersion::{Tls12, Tls13};
 use quorate_tls::pki::{Authority, Profile};
-use quorate_tls::{Acceptor, Connector, Files, Stream, Trust};
+use quorate_tls::{Acceptor, Connector, Files, Options, Stream, Trust};
 use time::OffsetDateTime;
 
 const DAY_SECONDS: i64 = 24 * 60 * 60;
@@ -41,8 +40,8 @@ impl Tls {
         let if_mutual = |name: &str| file(name).filter(|_| mode == Mode::Mutual);
         let server = Files { cert: file("server.crt"), key: file("server.key"), trusted_ca: if_mutual("ca.crt") };
         let client = Files { cert: file("client.crt"), key: file("client.key"), trusted_ca: file("ca.crt") };
-        let acceptor = Acceptor::new(&server, mode == Mode::Mutual, Tls12, Tls13).map_err(io::Error::other)?;
-        let connector = Connector::new(&client, Trust::Verified, Tls12, Tls13).map_err(io::Error::other)?;
+        let acceptor = Acceptor::new(&server, mode == Mode::Mutual, Options::default()).map_err(io::Error::other)?;
+        let connector = Connector::new(&client, Trust::Verified, Options::default()).map_err(io::Error::other)?;
         Ok(Self { server, client, acceptor, connector })
     }
 

@@ -123,40 +123,12 @@ impl Default for Replay {
     }
 }
 
-/// Calls [`convert_with`] with the default [`Replay`].
+/// Combines the contents of etcd's files. `snapshot` is the snapshot file that the log refers to, if any, and `v2` is the
+/// v2 store in that file. Also returns the v2 data at the entry after which the new log starts.
 ///
 /// # Errors
-/// As [`convert_with`].
+/// The data uses a feature that Quorate does not support, or the files contradict each other.
 pub fn convert(
-    database: &DatabaseInfo,
-    log: WrittenLog,
-    snapshot: SnapshotContents,
-    hash: &Hash<'_>,
-) -> Result<Conversion, Unsupported> {
-    convert_with(database, log, snapshot, Replay::default(), hash)
-}
-
-/// Combines the contents of etcd's files. `snapshot` is the snapshot file that the log refers to, if any.
-///
-/// # Errors
-/// The data uses a feature that Quorate does not support, or the files contradict each other. An entry that writes v2
-/// data needs [`convert_with_v2`].
-pub fn convert_with(
-    database: &DatabaseInfo,
-    log: WrittenLog,
-    snapshot: SnapshotContents,
-    replay: Replay,
-    hash: &Hash<'_>,
-) -> Result<Conversion, Unsupported> {
-    build(database, log, (snapshot, None), replay, hash)
-}
-
-/// Does the work of [`convert_with`] for an etcd that may have v2 data. `v2` is the v2 store in the snapshot file.
-/// Also returns the v2 data at the entry after which the new log starts.
-///
-/// # Errors
-/// As [`convert_with`].
-pub fn convert_with_v2(
     database: &DatabaseInfo,
     log: WrittenLog,
     (snapshot, mut v2): (SnapshotContents, V2Store),
@@ -168,7 +140,7 @@ pub fn convert_with_v2(
         if v2.state().has_keys() {
             return Err(members::not_kept("keys of API version 2"));
         }
-        return Ok((convert_with(database, log, snapshot, replay, hash)?, v2::State::default()));
+        return Ok((build(database, log, (snapshot, None), replay, hash)?, v2::State::default()));
     }
     if snapshot.members.is_none() && log.snapshot.0 > LogIndex(0) && log.entries.iter().any(request::writes_v2_data) {
         return Err(Unsupported::missing_v2_snapshot(log.snapshot.0));

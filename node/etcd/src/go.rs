@@ -3,9 +3,7 @@
 mod duration;
 mod quote;
 
-use std::time::Duration;
-
-pub use duration::{DurationError, format_duration, try_parse_days, try_parse_duration};
+pub use duration::{DurationError, format_duration, parse_days, parse_duration};
 pub use quote::{quote, unquote, unquote_prefix};
 
 /// Why a number or a boolean cannot be parsed. It displays as the error of Go's package `strconv`.
@@ -33,7 +31,7 @@ pub enum NumberError {
 ///
 /// # Errors
 /// The input is malformed or out of range.
-pub fn try_parse_int(text: &str, radix: u32) -> Result<i64, NumberError> {
+pub fn parse_int(text: &str, radix: u32) -> Result<i64, NumberError> {
     parse(text, radix, "ParseInt", i64::from_str_radix)
 }
 
@@ -41,7 +39,7 @@ pub fn try_parse_int(text: &str, radix: u32) -> Result<i64, NumberError> {
 ///
 /// # Errors
 /// The input is malformed or out of range.
-pub fn try_parse_uint(text: &str, radix: u32) -> Result<u64, NumberError> {
+pub fn parse_uint(text: &str, radix: u32) -> Result<u64, NumberError> {
     match text.starts_with('+') {
         true => Err(syntax_error("ParseUint", text)),
         false => parse(text, radix, "ParseUint", u64::from_str_radix),
@@ -52,44 +50,12 @@ pub fn try_parse_uint(text: &str, radix: u32) -> Result<u64, NumberError> {
 ///
 /// # Errors
 /// The input is not one of these spellings.
-pub fn try_parse_bool(text: &str) -> Result<bool, NumberError> {
+pub fn parse_bool(text: &str) -> Result<bool, NumberError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
         _ => Err(syntax_error("ParseBool", text)),
     }
-}
-
-/// Calls [`try_parse_int`], and converts its error to text.
-///
-/// # Errors
-/// The message of Go's `strconv.ParseInt`.
-pub fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
-    try_parse_int(text, radix).map_err(|error| error.to_string())
-}
-
-/// Calls [`try_parse_uint`], and converts its error to text.
-///
-/// # Errors
-/// The message of Go's `strconv.ParseUint`.
-pub fn parse_uint(text: &str, radix: u32) -> Result<u64, String> {
-    try_parse_uint(text, radix).map_err(|error| error.to_string())
-}
-
-/// Calls [`try_parse_bool`], and converts its error to text.
-///
-/// # Errors
-/// The message of Go's `strconv.ParseBool`.
-pub fn parse_bool(text: &str) -> Result<bool, String> {
-    try_parse_bool(text).map_err(|error| error.to_string())
-}
-
-/// Calls [`try_parse_duration`], and converts its error to text.
-///
-/// # Errors
-/// The message of Go's `time.ParseDuration`.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    try_parse_duration(text).map_err(|error| error.to_string())
 }
 
 /// Formats an I/O error as Go does, for example `no such file or directory`.
@@ -189,20 +155,20 @@ mod tests {
 
     #[test]
     fn bad_numbers_are_refused_in_gos_words() {
-        assert_eq!(parse_int("x", 10).unwrap_err(), r#"strconv.ParseInt: parsing "x": invalid syntax"#);
-        assert_eq!(parse_int("", 10).unwrap_err(), r#"strconv.ParseInt: parsing "": invalid syntax"#);
+        assert_eq!(parse_int("x", 10).unwrap_err().to_string(), r#"strconv.ParseInt: parsing "x": invalid syntax"#);
+        assert_eq!(parse_int("", 10).unwrap_err().to_string(), r#"strconv.ParseInt: parsing "": invalid syntax"#);
         assert_eq!(
-            parse_int("9223372036854775808", 10).unwrap_err(),
+            parse_int("9223372036854775808", 10).unwrap_err().to_string(),
             r#"strconv.ParseInt: parsing "9223372036854775808": value out of range"#
         );
         assert_eq!(parse_int("-7fffffffffffffff", 16), Ok(-i64::MAX));
-        assert_eq!(parse_uint("+1", 16).unwrap_err(), r#"strconv.ParseUint: parsing "+1": invalid syntax"#);
+        assert_eq!(parse_uint("+1", 16).unwrap_err().to_string(), r#"strconv.ParseUint: parsing "+1": invalid syntax"#);
         for (text, number) in [("0", 0), ("017", 15), ("0O17", 15), ("0x_1F", 31), ("-0b11", -3), ("1_000", 1000)] {
             assert_eq!(parse_int(text, 0), Ok(number), "{text}");
         }
         for bad in ["", "-", "0x", "08", "1__0", "_1", "1_", "0x-1", "--1", "1.0"] {
             assert!(parse_int(bad, 0).is_err(), "{bad}");
         }
-        assert_eq!(parse_bool("yes").unwrap_err(), r#"strconv.ParseBool: parsing "yes": invalid syntax"#);
+        assert_eq!(parse_bool("yes").unwrap_err().to_string(), r#"strconv.ParseBool: parsing "yes": invalid syntax"#);
     }
 }

@@ -1,7 +1,7 @@
 //! Parses `--initial-cluster`, and derives the same member and cluster IDs from it as etcd does.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 
 use quorate_core::{ClusterId, NodeId};
 use quorate_member::service::cluster::{cluster_id, member_id};
@@ -33,23 +33,14 @@ pub struct InitialCluster {
 
 impl InitialCluster {
     /// Parses the values of `--name`, `--initial-cluster`, `--initial-cluster-token` and
-    /// `--initial-advertise-peer-urls`.
+    /// `--initial-advertise-peer-urls`. Host names are not resolved.
     ///
     /// # Errors
     /// A value is malformed, or `cluster` does not list `name` with the advertised URLs.
     pub fn parse(name: &str, cluster: &str, token: &str, advertise: &str) -> Result<Self, ConfigError> {
         let advertised = parts(advertise).map(parse_url).collect::<Result<Vec<Url>, _>>()?;
-        Self::new(name, cluster, token, &advertised)
-    }
-
-    /// Parses the values of `--name`, `--initial-cluster` and `--initial-cluster-token` for a member that advertises
-    /// the peer URLs `advertised`.
-    ///
-    /// # Errors
-    /// `cluster` is malformed, or does not list `name` with the advertised URLs.
-    pub fn new(name: &str, cluster: &str, token: &str, advertised: &[Url]) -> Result<Self, ConfigError> {
         let members = initial_members(cluster, token)?;
-        let member = own_member(&members, name, advertised)?;
+        let member = own_member(&members, name, &advertised, |urls, others| are_equal(urls, others, |_| Vec::new()))?;
         Ok(Self { member, cluster: cluster_id(members.iter().map(|member| member.id)), members })
     }
 }
@@ -95,17 +86,6 @@ fn parse_members(text: &str, token: &str, allows_unnamed: bool) -> Result<Vec<In
     Ok(members)
 }
 
-/// Returns whether two lists of URLs resolve to the same addresses. As in etcd, a host name matches its IP address.
-#[must_use]
-pub fn are_equal_once_resolved(urls: &[Url], others: &[Url]) -> bool {
-    are_equal_with(urls, others, |url| match url.address() {
-        Address::Tcp { host, port } => {
-            (host.as_str(), *port).to_socket_addrs().map(Iterator::collect).unwrap_or_default()
-        }
-        Address::Unix(_) => vec![],
-    })
-}
-
 /// Returns whether two TCP URLs differ at most in their hosts.
 #[must_use]
 pub fn may_be_equal(url: &Url, other: &Url) -> bool {
@@ -114,24 +94,19 @@ pub fn may_be_equal(url: &Url, other: &Url) -> bool {
         && matches!(addresses, (Address::Tcp { port: a, .. }, Address::Tcp { port: b, .. }) if a == b)
 }
 
-/// Implements [`are_equal_once_resolved`] with the caller's resolver.
-pub fn are_equal_with(urls: &[Url], others: &[Url], resolve: impl Fn(&Url) -> Vec<SocketAddr>) -> bool {
+/// Returns whether two lists of URLs `resolve` to the same addresses. As in etcd, a host name matches its IP address.
+pub fn are_equal(urls: &[Url], others: &[Url], resolve: impl Fn(&Url) -> Vec<SocketAddr>) -> bool {
     let is_equal = |url: &Url, other: &Url| {
         url == other || may_be_equal(url, other) && resolve(url).iter().any(|address| resolve(other).contains(address))
     };
     urls.len() == others.len() && urls.iter().all(|url| others.iter().any(|other| is_equal(url, other)))
 }
 
-/// Returns the ID of the member `name`, which `cluster` must list with exactly the `advertised` URLs.
+/// Returns the ID of the member `name`, which `cluster` must list with URLs that `are_equal` to the `advertised` ones.
 ///
 /// # Errors
 /// The name is not in the cluster, or the URLs differ.
-pub fn own_member(cluster: &[InitialMember], name: &str, advertised: &[Url]) -> Result<NodeId, ConfigError> {
-    own_member_with(cluster, name, advertised, are_equal_once_resolved)
-}
-
-/// Implements [`own_member`] with the caller's comparison of URLs.
-pub fn own_member_with(
+pub fn own_member(
     cluster: &[InitialMember],
     name: &str,
     advertised: &[Url],

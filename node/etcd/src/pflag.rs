@@ -149,13 +149,13 @@ impl Flag {
 
     fn check(&self, value: &str) -> Result<(), ValueError> {
         match self.kind {
-            Kind::Bool => _ = go::try_parse_bool(value)?,
-            Kind::Int => _ = go::try_parse_int(value, 0)?,
-            Kind::Uint => _ = go::try_parse_uint(value, 0)?,
-            Kind::Uint32 if go::try_parse_uint(value, 0)? > u64::from(u32::MAX) => {
+            Kind::Bool => _ = go::parse_bool(value)?,
+            Kind::Int => _ = go::parse_int(value, 0)?,
+            Kind::Uint => _ = go::parse_uint(value, 0)?,
+            Kind::Uint32 if go::parse_uint(value, 0)? > u64::from(u32::MAX) => {
                 return Err(go::NumberError::OutOfRange { function: "ParseUint", input: value.to_owned() }.into());
             }
-            Kind::Duration => _ = go::try_parse_duration(value)?,
+            Kind::Duration => _ = go::parse_duration(value)?,
             Kind::Uint32 | Kind::String | Kind::Strings => {}
         }
         Ok(())
@@ -189,22 +189,11 @@ pub struct Args {
 }
 
 impl Args {
-    /// Calls [`try_parse`](Self::try_parse), and converts its error to text.
-    ///
-    /// # Errors
-    /// The message of a [`ParseError`].
-    pub fn parse<'a>(flags: impl IntoIterator<Item = &'a Flag>, raw: &[impl AsRef<[u8]>]) -> Result<Args, String> {
-        Self::try_parse(flags, raw).map_err(|error| error.to_string())
-    }
-
     /// Parses the arguments `raw` of a command that accepts `flags`.
     ///
     /// # Errors
     /// A flag is unknown, or its value is missing or malformed.
-    pub fn try_parse<'a>(
-        flags: impl IntoIterator<Item = &'a Flag>,
-        raw: &[impl AsRef<[u8]>],
-    ) -> Result<Args, ParseError> {
+    pub fn parse<'a>(flags: impl IntoIterator<Item = &'a Flag>, raw: &[impl AsRef<[u8]>]) -> Result<Args, ParseError> {
         let flags: Vec<&Flag> = flags.into_iter().collect();
         let mut args = Args { defaults: flags.iter().map(|f| (f.name, f.default)).collect(), ..Args::default() };
         let mut rest = raw.iter().map(AsRef::as_ref);
@@ -243,7 +232,7 @@ impl Args {
             (None, Kind::Bool) => "true".to_owned(),
             (None, _) => text(rest.next().ok_or(ParseError::MissingValue(flag.name))?)?.to_owned(),
         };
-        self.try_set(flag, value)
+        self.set(flag, value)
     }
 
     fn shorts<'a>(
@@ -269,7 +258,7 @@ impl Args {
                 }
             };
             let value = value.ok_or_else(|| ParseError::MissingShorthandValue(letter, letters.to_owned()))?;
-            self.try_set(flag, value)?;
+            self.set(flag, value)?;
         }
         Ok(())
     }
@@ -277,12 +266,8 @@ impl Args {
     /// Sets `flag` as if `value` had been given on the command line.
     ///
     /// # Errors
-    /// The message of a [`ParseError`], if `value` is malformed.
-    pub fn set(&mut self, flag: &Flag, value: String) -> Result<(), String> {
-        self.try_set(flag, value).map_err(|error| error.to_string())
-    }
-
-    fn try_set(&mut self, flag: &Flag, value: String) -> Result<(), ParseError> {
+    /// `value` is malformed.
+    pub fn set(&mut self, flag: &Flag, value: String) -> Result<(), ParseError> {
         if let Err(reason) = flag.check(&value) {
             return Err(ParseError::InvalidValue { flag: flag.dashed(), value, reason });
         }
@@ -410,6 +395,7 @@ mod tests {
 
     fn parse(line: &str) -> Result<Args, String> {
         Args::parse(&FLAGS, &line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -436,7 +422,7 @@ mod tests {
     fn arguments_are_bytes_and_flags_are_text() {
         let args = Args::parse(&FLAGS, &[&b"\xff"[..], b"-i", b"--", b"\xfe"]).unwrap();
         assert_eq!(args.words(), [b"\xff", b"\xfe"]);
-        assert!(Args::parse(&FLAGS, &[&b"-w"[..], b"\xff"]).unwrap_err().ends_with(r#""\xff""#));
+        assert!(Args::parse(&FLAGS, &[&b"-w"[..], b"\xff"]).unwrap_err().to_string().ends_with(r#""\xff""#));
     }
 
     #[test]

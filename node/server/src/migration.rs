@@ -22,7 +22,6 @@ pub(crate) const NO_V2_WRITES: &str = "etcdserver: v2 writes are not supported u
 
 /// The flags for a migration from etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MigrationFlags {
     /// Whether the member waits for etcd instead of electing a Quorate leader. (`--forbid-unplanned-switch`)
     pub forbids_unplanned_switch: bool,

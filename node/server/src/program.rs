@@ -93,7 +93,7 @@ enum End {
 }
 
 fn serve(config: &MemberConfig) -> ExitCode {
-    if let Err(error) = logging::start_in_background(config.log_level, config.log_format, &config.log_outputs) {
+    if let Err(error) = logging::start(config.log_level, config.log_format, &config.log_outputs) {
         return usage::refuse(&ConfigError::invalid(error.to_string()), &config.warnings, config.log_format.is_some());
     }
     // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.

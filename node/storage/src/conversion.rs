@@ -29,8 +29,8 @@ use quorate_core::request::Member;
 use quorate_core::store::{Change, History, Import, import_with_digest};
 use quorate_core::{Blob, Generation, Incarnation, LogIndex, NodeId, Revision, Term, Ttl};
 use quorate_etcd::etcd_dir::{
-    Conversion, DatabaseInfo, LogError, LogReader, Replay, SnapshotContents, Unsupported, V2Store, WrittenLog,
-    convert_with_v2, sequence, snapshot_cluster, snapshot_learners,
+    self, Conversion, DatabaseInfo, LogError, LogReader, Replay, SnapshotContents, Unsupported, V2Store, WrittenLog,
+    sequence, snapshot_cluster, snapshot_learners,
 };
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 use quorate_member::backend::{BackendError, Backends as _, Filling as _};
@@ -137,21 +137,12 @@ pub struct Flags {
     pub ttl_min: Ttl,
 }
 
-/// Converts the data directory at `path` if it is etcd's. The log is read from `wal_dir` if it is there. Waits while
-/// etcd uses the directory. Assumes that etcd ran with the default `--max-learners` and `--election-timeout`.
+/// Converts the data directory at `path` if it is etcd's, which ran with `flags`. The log is read from `wal_dir` if it is
+/// there. Waits while etcd uses the directory.
 ///
 /// # Errors
 /// See [`ConversionError`].
-pub async fn convert(path: &Path, wal_dir: Option<&Path>, bcrypt_cost: u32) -> Result<(), ConversionError> {
-    let Replay { learners_max, ttl_min, .. } = Replay::default();
-    convert_with(path, wal_dir, Flags { bcrypt_cost, learners_max, ttl_min }).await
-}
-
-/// Does the work of [`convert`] for an etcd that ran with `flags`.
-///
-/// # Errors
-/// See [`ConversionError`].
-pub async fn convert_with(path: &Path, wal_dir: Option<&Path>, flags: Flags) -> Result<(), ConversionError> {
+pub async fn convert(path: &Path, wal_dir: Option<&Path>, flags: Flags) -> Result<(), ConversionError> {
     const LINE_INTERVAL: Duration = Duration::from_secs(10);
     let attempt = async || {
         let changes = Arc::new(AtomicU64::new(0));
@@ -345,7 +336,7 @@ impl Paths {
             hash.map_or_else(|_| String::new(), |hash| hash.format_for_version(bcrypt::Version::TwoA))
         };
         let (last, is_restored) = (log.last, log.is_restored());
-        let (Conversion { members, log }, mut v2) = convert_with_v2(&info, log, snapshot, replay, &hash)?;
+        let (Conversion { members, log }, mut v2) = etcd_dir::convert(&info, log, snapshot, replay, &hash)?;
         // etcdutl keeps the v2 data of a backup in the database.
         if is_restored && v2.is_unused() {
             v2 = database.v2()?;

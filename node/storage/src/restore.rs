@@ -117,21 +117,12 @@ impl RestoreError {
 /// Creates the data directory. `progress` receives the number of bytes written and the file's length, and returns
 /// whether to continue. The length may exceed the final count, because the file may have unused pages.
 ///
-/// # Errors
-/// See [`RestoreError`]. The partial result is removed.
-pub fn restore(
-    options: &Restore,
-    progress: &mut dyn FnMut(u64, u64) -> ControlFlow<()>,
-) -> Result<Imported, RestoreError> {
-    restore_with(options, progress, &mut |shortage| tracing::warn!(%shortage, "restoring to a disk that is too small"))
-}
-
-/// Does the work of [`restore`], and first calls `warn` if a member would not accept writes on the target's disk. That is
-/// not an error, because the caller may move the directory or delete older data before it starts the member.
+/// It first calls `warn` if a member would not accept writes on the target's disk. That is not an error, because the caller
+/// may move the directory or delete older data before it starts the member.
 ///
 /// # Errors
 /// See [`RestoreError`]. The partial result is removed.
-pub fn restore_with(
+pub fn restore(
     options: &Restore,
     progress: &mut dyn FnMut(u64, u64) -> ControlFlow<()>,
     warn: &mut dyn FnMut(&Shortage),

@@ -50,5 +50,5 @@ pub(super) fn restore_for(node: &Node, backup: &Path, data_dir: &Path) -> Result
     let skip_log = backup.ends_with("member/kv");
     let options =
         Restore { file, data_dir, wal_dir: None, skip_hash_check: true, skip_log, bump: Some(0), initial_cluster };
-    restore(&options, &mut |_, _| ControlFlow::Continue(())).map(drop)
+    restore(&options, &mut |_, _| ControlFlow::Continue(()), &mut |_| {}).map(drop)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::etcdserverpb::PutRequest;
 use quorate_api::etcdserverpb::kv_client::KvClient;
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, Trust};
 use tonic::transport::Endpoint;
 
 use super::parent::{Dev, request};
@@ -18,7 +18,7 @@ fn files(dev: &Dev) -> Files {
 
 /// Writes a key over gRPC, and returns the revision.
 async fn put(dev: &Dev, files: &Files) -> Result<i64, Box<dyn Error>> {
-    let connector = Connector::new(files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13)?;
+    let connector = Connector::new(files, Trust::Verified, Options::default())?;
     let endpoint =
         Endpoint::from_shared(format!("https://localhost:{}", dev.ports[0]))?.timeout(Duration::from_secs(60));
     let mut client = KvClient::new(endpoint.connect_with_connector(connector).await?);

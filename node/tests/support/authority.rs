@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, Trust};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationList, CertificateRevocationListParams, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, RevocationReason, RevokedCertParams, SerialNumber,
@@ -76,5 +76,5 @@ pub(crate) fn flags(prefix: &'static str, files: &Files, client_auth: bool) -> V
 }
 
 pub(crate) fn connector(files: &Files) -> Connector {
-    Connector::new(files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13).unwrap()
+    Connector::new(files, Trust::Verified, Options::default()).unwrap()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_launcher::{ClusterState, Member, Process, Signal, programs};
-use quorate_tls::{Connector, Files, Stream, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, Stream, Trust};
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
@@ -114,5 +114,5 @@ fn channel(url: &str) -> Channel {
 }
 
 fn connector() -> Connector {
-    Connector::new(&Files::default(), Trust::Anyone, TlsVersion::Tls12, TlsVersion::Tls13).unwrap()
+    Connector::new(&Files::default(), Trust::Anyone, Options::default()).unwrap()
 }

@@ -26,7 +26,7 @@ use crate::files::{Contents, revoked};
 use crate::pki::in_use::{self, InUse};
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
-use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, TlsVersion, handshake, revocable};
+use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, handshake, revocable};
 
 /// Which servers are trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,15 +83,7 @@ impl Connector {
     ///
     /// # Errors
     /// See [`TlsError`].
-    pub fn new(files: &Files, trust: Trust, min: TlsVersion, max: TlsVersion) -> Result<Self, TlsError> {
-        Self::with_options(files, trust, Options::versions(min, max))
-    }
-
-    /// Creates a connector as [`new`](Self::new) does, with additional `options`.
-    ///
-    /// # Errors
-    /// See [`TlsError`].
-    pub fn with_options(files: &Files, trust: Trust, options: Options) -> Result<Self, TlsError> {
+    pub fn new(files: &Files, trust: Trust, options: Options) -> Result<Self, TlsError> {
         Self::checking(files, trust, options, |_, _| Ok(()))
     }
 
@@ -101,7 +93,7 @@ impl Connector {
     /// # Errors
     /// See [`TlsError`].
     pub fn for_proxy(files: &Files, trust: Trust) -> Result<Self, TlsError> {
-        Self::checking(files, trust, Options::versions(TlsVersion::Tls12, TlsVersion::Tls13), refuse_common_name)
+        Self::checking(files, trust, Options::default(), refuse_common_name)
     }
 
     /// Creates a connector that uses only the file contents that pass `check`.

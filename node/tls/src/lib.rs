@@ -75,6 +75,13 @@ pub struct Options {
     pub checks_address: bool,
 }
 
+impl Default for Options {
+    /// Allows TLS 1.2 and 1.3, without further restrictions.
+    fn default() -> Self {
+        Self::versions(TlsVersion::Tls12, TlsVersion::Tls13)
+    }
+}
+
 impl Options {
     /// Options that restrict only the TLS version.
     #[must_use]

@@ -18,7 +18,7 @@ use crate::pki::in_use::{Connected, InUse};
 use crate::read_ahead::ReadAhead;
 use crate::reload::Reloading;
 use crate::verifier::{Verifier, observe};
-use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, TlsVersion, handshake, name, revocable};
+use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, handshake, name, revocable};
 
 /// Performs the server's side of TLS handshakes. New connections use the current contents of the certificate,
 /// certificate authority (CA) and revocation list files. An open connection fails once its certificate is revoked.
@@ -74,15 +74,7 @@ impl Acceptor {
     ///
     /// # Errors
     /// See [`TlsError`].
-    pub fn new(files: &Files, client_auth: bool, min: TlsVersion, max: TlsVersion) -> Result<Self, TlsError> {
-        Self::with_options(files, client_auth, Options::versions(min, max))
-    }
-
-    /// Creates an acceptor as [`new`](Self::new) does, with additional `options`.
-    ///
-    /// # Errors
-    /// See [`TlsError`].
-    pub fn with_options(files: &Files, client_auth: bool, options: Options) -> Result<Self, TlsError> {
+    pub fn new(files: &Files, client_auth: bool, options: Options) -> Result<Self, TlsError> {
         let checks_address = options.checks_address;
         let (paths, files) = (files.paths(options.crl.as_ref()), files.clone());
         let config = Reloading::new(paths, move |contents| config(&files, client_auth, &options, contents))?;

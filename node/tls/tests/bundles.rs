@@ -1,6 +1,6 @@
 //! Tests handshakes with large and concatenated certificate authority (CA) bundles.
 
-use quorate_tls::{Acceptor, Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Acceptor, Connector, Files, Options, TlsVersion, Trust};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tokio::net::UnixListener;
 use tower_service::Service as _;
@@ -32,8 +32,9 @@ async fn handshake(bundle: &str, issuer: &Issuer<'_, KeyPair>) {
     let socket = directory.path().join("socket");
     let listener = UnixListener::bind(&socket).unwrap();
     for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
-        let acceptor = Acceptor::new(&files, true, version, version).unwrap();
-        let mut connector = Connector::new(&files, Trust::Verified, version, version).unwrap().to_socket(&socket);
+        let acceptor = Acceptor::new(&files, true, Options::versions(version, version)).unwrap();
+        let mut connector =
+            Connector::new(&files, Trust::Verified, Options::versions(version, version)).unwrap().to_socket(&socket);
         let accept = async { acceptor.accept(Box::new(listener.accept().await.unwrap().0), None).await };
         let (accepted, connected) = tokio::join!(accept, connector.call("https://localhost".parse().unwrap()));
         connected.unwrap();

@@ -57,8 +57,8 @@ pub(super) fn convert(env: &Env, id: NodeId, etcd: &etcd::Disk, plan: &Plan) -> 
     };
     let (learners_max, auth, alarms) = (plan.learners_max, view.auth().state(), view.alarms().collect());
     let replay = Replay { learners_max, ttl_min: TTL_MIN, auth, alarms, ..Replay::default() };
-    let snapshot = SnapshotContents { members: None, version };
-    let log = etcd_dir::convert_with(&database, log, snapshot, replay, &|password, _| password.into())?.log;
+    let snapshot = (SnapshotContents { members: None, version }, etcd_dir::V2Store::default());
+    let log = etcd_dir::convert(&database, log, snapshot, replay, &|password, _| password.into())?.0.log;
 
     let machine = &env.machines[place(id)];
     write_rows(machine.backends.clone(), log.generation, &*etcd.rows);

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use quorate_doctor::certificates::Observed;
 use quorate_doctor::reports::members;
 use quorate_tls::pki::InUse;
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, Trust};
 use tokio::time::timeout;
 
 use crate::client::Config;
@@ -28,7 +28,7 @@ async fn observe(config: &Config, member: String, endpoint: &str, peer_urls: &[S
     // verified, because peers may have their own CA and nothing is sent.
     if observed.lacks_metric()
         && let Some(url) = peer_urls.iter().find(|url| url.starts_with("https://"))
-        && let Ok(connector) = Connector::new(&Files::default(), Trust::Anyone, TlsVersion::Tls12, TlsVersion::Tls13)
+        && let Ok(connector) = Connector::new(&Files::default(), Trust::Anyone, Options::default())
     {
         observed.add_peer_chain(&presented(&Config { connector: connector.for_http1(), ..config.clone() }, url).await);
     }

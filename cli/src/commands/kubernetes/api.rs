@@ -9,7 +9,7 @@ use hyper::client::conn::http2;
 use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioExecutor;
 use quorate_core::ClusterId;
-use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, TlsError, Trust};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tower_service::Service as _;
@@ -74,7 +74,7 @@ impl Api {
         let namespace = account_file("namespace")?;
         let files = Files { trusted_ca: Some(Path::new(ACCOUNT).join("ca.crt")), ..Files::default() };
         Ok(Api {
-            connector: Connector::new(&files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13)?,
+            connector: Connector::new(&files, Trust::Verified, Options::default())?,
             scale_url: format!("{server}/apis/apps/v1/namespaces/{namespace}/statefulsets/{}/scale", pods.set),
             core_url: format!("{server}/api/v1/namespaces/{namespace}"),
             pods: pods.clone(),

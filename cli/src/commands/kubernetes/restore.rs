@@ -14,7 +14,7 @@ use std::path::Path;
 use quorate_core::ClusterId;
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_storage::file_disk::sync_dir;
-use quorate_storage::restore::{Restore, restore_with};
+use quorate_storage::restore::{self, Restore};
 
 use super::api::record_manifest;
 use super::mounted::RESTORED;
@@ -148,7 +148,7 @@ fn stage(pods: &Pods, file: &Path, staged: &Path, bump: Option<u64>) -> Result<C
         bump,
         initial_cluster,
     };
-    restore_with(&options, &mut |_, _| ControlFlow::Continue(()), &mut warn_of_shortage)
+    restore::restore(&options, &mut |_, _| ControlFlow::Continue(()), &mut warn_of_shortage)
         .map_err(|error| Failure::error(error.to_string()))?;
     write_token(staged, &token).map_err(failure_at(staged))?;
     Ok(options.initial_cluster.cluster)

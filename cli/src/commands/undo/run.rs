@@ -32,7 +32,7 @@ impl<'a> Run<'a> {
         if no_delete {
             plan.keep_created();
         }
-        let mut run = Self { history, replay: Replay::start(history, plan.checked).await?, no_delete, plan };
+        let mut run = Self { history, replay: Replay::start(history, plan.checked, false).await?, no_delete, plan };
         run.catch_up().await?;
         Ok(run)
     }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate_launcher::free_address;
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, Trust};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair};
 use tonic::transport::{Channel, Endpoint};
 
@@ -38,7 +38,7 @@ pub(crate) fn issue(dir: &Path, plain_url: &str) -> anyhow::Result<(Vec<String>,
         let file = dir.join(caller);
         fs::write(&file, params.signed_by(&key, &issuer)?.pem() + &key.serialize_pem())?;
         let files = Files { cert: Some(file.clone()), key: Some(file), trusted_ca: Some(ca_file.clone()) };
-        let connector = Connector::new(&files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13)?;
+        let connector = Connector::new(&files, Trust::Verified, Options::default())?;
         channels.insert(caller, endpoint.connect_with_connector_lazy(connector));
     }
     let flags = vec![

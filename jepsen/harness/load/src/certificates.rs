@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate_cli::failure::Failure;
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, Trust};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 /// The files of a certificate authority (CA), and of one ECDSA P-256 certificate that all members and clients share.
@@ -51,7 +51,6 @@ impl Certificates {
     pub(crate) fn connector(&self) -> Result<Connector, Failure> {
         let files =
             Files { cert: Some(self.cert.clone()), key: Some(self.key.clone()), trusted_ca: Some(self.ca.clone()) };
-        Connector::new(&files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13)
-            .map_err(|error| Failure::error(error.to_string()))
+        Connector::new(&files, Trust::Verified, Options::default()).map_err(|error| Failure::error(error.to_string()))
     }
 }

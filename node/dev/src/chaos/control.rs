@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_etcd::go::{format_duration, try_parse_duration};
+use quorate_etcd::go::{format_duration, parse_duration};
 use serde_json::{Value, json};
 
 use super::faults::{FaultError, until_healthy};
@@ -79,7 +79,7 @@ impl Injector {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
             let invalid = |expected: &str| Invalid(format!("{name} must be {expected}, but it is {value:?}"));
             let misplaced = |faults: &str| Invalid(format!("{name} applies only to the start of {faults}"));
-            let duration = try_parse_duration(value).ok().filter(|it| !it.is_zero());
+            let duration = parse_duration(value).ok().filter(|it| !it.is_zero());
             let duration = duration.ok_or_else(|| invalid("a positive duration such as 30s"));
             match (name, step.as_mut()) {
                 ("timeout", _) => limit = duration?,

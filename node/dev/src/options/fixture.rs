@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_etcd::go::try_parse_duration;
+use quorate_etcd::go::parse_duration;
 use quorate_etcd::pflag::Args;
 use quorate_member::rpc::Rpc;
 
@@ -170,7 +170,7 @@ fn parse_steps(items: &[String]) -> Option<Vec<Turn>> {
             None => (number, None),
         };
         let number = number.parse().ok().filter(|number| (1..=STEP_MAX).contains(number))?;
-        Some(Turn { number, method, at: try_parse_duration(at).ok().filter(|_| !at.starts_with('-'))? })
+        Some(Turn { number, method, at: parse_duration(at).ok().filter(|_| !at.starts_with('-'))? })
     };
     let turns: Vec<Turn> = items.iter().map(parse).collect::<Option<_>>()?;
     let precedes = |a: &Turn, b: &Turn| a.number < b.number || (a.number == b.number && a.method != b.method);

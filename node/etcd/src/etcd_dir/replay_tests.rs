@@ -94,7 +94,7 @@ impl Log {
         let database =
             DatabaseInfo { applied, term: None, storage_version: String::new(), members: Members::default() };
         let hash = |password: &str, _| format!("$2a${password}");
-        convert_with(&database, log, SnapshotContents::default(), self.replay.clone(), &hash)
+        convert(&database, log, Default::default(), self.replay.clone(), &hash).map(|(conversion, _)| conversion)
     }
 
     /// The state after a store has applied the whole log.

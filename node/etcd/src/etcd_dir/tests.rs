@@ -63,7 +63,8 @@ fn database(applied: u64, version: &str) -> DatabaseInfo {
 
 fn converted(applied: u64, log: &Writer) -> Result<Conversion, Unsupported> {
     let log = read(applied, &[(FIRST, &log.bytes)]).unwrap();
-    convert(&database(applied, ""), log, SnapshotContents::default(), &|password, _| format!("hash of {password}"))
+    let hash = |password: &str, _| format!("hash of {password}");
+    Ok(convert(&database(applied, ""), log, Default::default(), Replay::default(), &hash)?.0)
 }
 
 #[test]
@@ -223,7 +224,8 @@ fn what_no_version_writes_is_refused() {
     assert_eq!(text, "entry 5 of etcd's log: this version of Quorate does not know the request type");
     assert!(command_of(&RawEntry { kind: 2, ..raw(1, 5, &[]) }).unwrap_err().ends_with("unknown entry type 2"));
     let log = read(4, &[(FIRST, &written().bytes)]).unwrap();
-    let newer = convert(&database(4, "3.8.0"), log, SnapshotContents::default(), &|_, _| String::new()).unwrap_err();
+    let newer =
+        convert(&database(4, "3.8.0"), log, Default::default(), Replay::default(), &|_, _| String::new()).unwrap_err();
     assert_eq!(newer.0, "the version of etcd's database is 3.8.0, and only 3.4 to 3.7 are taken over");
 }
 
@@ -254,6 +256,6 @@ fn v2_data_in_a_missing_snapshot_file_is_not_dropped() {
     log.entry(&raw(2, 5, b"\x08\x01\x12\x03PUT\x1a\x04/1/a")).entry(&raw(2, 6, &put("c")));
     log.record(kind::STATE, &[8, 2, 24, 6]).record(kind::SNAPSHOT, &[8, 6, 16, 2]);
     let log = read(6, &[(FIRST, &log.bytes)]).unwrap();
-    let result = convert_with_v2(&database(6, ""), log, Default::default(), Replay::default(), &|_, _| String::new());
+    let result = convert(&database(6, ""), log, Default::default(), Replay::default(), &|_, _| String::new());
     assert_eq!(result.unwrap_err(), Unsupported::missing_v2_snapshot(LogIndex(6)));
 }

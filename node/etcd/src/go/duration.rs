@@ -69,15 +69,15 @@ fn decimal(value: u128, unit: u128) -> String {
 ///
 /// # Errors
 /// The input is malformed, or exceeds Go's maximum of about 292 years.
-pub fn try_parse_duration(text: &str) -> Result<Duration, DurationError> {
+pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     parse(text, &[])
 }
 
 /// Parses a duration that may also have the unit `d` of 24 hours, such as `7d` or `1d12h`. Go lacks that unit.
 ///
 /// # Errors
-/// See [`try_parse_duration`].
-pub fn try_parse_days(text: &str) -> Result<Duration, DurationError> {
+/// See [`parse_duration`].
+pub fn parse_days(text: &str) -> Result<Duration, DurationError> {
     parse(text, &[("d", 86_400_000_000_000)])
 }
 
@@ -126,7 +126,6 @@ fn scaled(number: &str, unit: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parse_duration;
     use super::*;
 
     #[test]
@@ -157,10 +156,10 @@ mod tests {
 
     #[test]
     fn bad_durations_are_refused_in_gos_words() {
-        assert_eq!(parse_duration("x").unwrap_err(), r#"time: invalid duration "x""#);
-        assert_eq!(parse_duration("").unwrap_err(), r#"time: invalid duration """#);
-        assert_eq!(parse_duration("5").unwrap_err(), r#"time: missing unit in duration "5""#);
-        assert_eq!(parse_duration("5y").unwrap_err(), r#"time: unknown unit "y" in duration "5y""#);
-        assert_eq!(parse_duration("99999999999h").unwrap_err(), r#"time: invalid duration "99999999999h""#);
+        assert_eq!(parse_duration("x").unwrap_err().to_string(), r#"time: invalid duration "x""#);
+        assert_eq!(parse_duration("").unwrap_err().to_string(), r#"time: invalid duration """#);
+        assert_eq!(parse_duration("5").unwrap_err().to_string(), r#"time: missing unit in duration "5""#);
+        assert_eq!(parse_duration("5y").unwrap_err().to_string(), r#"time: unknown unit "y" in duration "5y""#);
+        assert_eq!(parse_duration("99999999999h").unwrap_err().to_string(), r#"time: invalid duration "99999999999h""#);
     }
 }

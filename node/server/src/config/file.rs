@@ -247,7 +247,7 @@ fn text(key: &str, value: &Node, kind: Kind) -> Result<Option<String>, FileError
 
 /// Converts a whole number to decimal digits. It also accepts exponents, as in `1e9`.
 fn whole_number(text: &str) -> Option<String> {
-    if let Ok(number) = quorate_etcd::go::try_parse_int(text, 0) {
+    if let Ok(number) = quorate_etcd::go::parse_int(text, 0) {
         return Some(number.to_string());
     }
     let number = text.parse::<f64>().ok().filter(|number| number.fract() == 0.0 && number.abs() < 9e15)?;

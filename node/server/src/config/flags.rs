@@ -278,19 +278,19 @@ impl Flags {
     }
 
     pub(super) fn bool(&self, name: &str) -> bool {
-        go::try_parse_bool(self.text(name)).expect("values are checked when they are given")
+        go::parse_bool(self.text(name)).expect("values are checked when they are given")
     }
 
     pub(super) fn uint(&self, name: &str) -> u64 {
-        go::try_parse_uint(self.text(name), 0).expect("values are checked when they are given")
+        go::parse_uint(self.text(name), 0).expect("values are checked when they are given")
     }
 
     pub(super) fn int(&self, name: &str) -> i64 {
-        go::try_parse_int(self.text(name), 0).expect("values are checked when they are given")
+        go::parse_int(self.text(name), 0).expect("values are checked when they are given")
     }
 
     pub(super) fn duration(&self, name: &str) -> Duration {
-        go::try_parse_days(self.text(name)).expect("values are checked when they are given")
+        go::parse_days(self.text(name)).expect("values are checked when they are given")
     }
 
     /// Returns the items of a list.
@@ -314,15 +314,15 @@ impl Flags {
 fn check(flag: &Flag, value: &str) -> Result<(), ValueError> {
     match flag.kind {
         Kind::Text | Kind::Any => {}
-        Kind::Bool => _ = go::try_parse_bool(value)?,
-        Kind::Int => _ = go::try_parse_int(value, 0)?,
-        Kind::Uint => _ = go::try_parse_uint(value, 0)?,
+        Kind::Bool => _ = go::parse_bool(value)?,
+        Kind::Int => _ = go::parse_int(value, 0)?,
+        Kind::Uint => _ = go::parse_uint(value, 0)?,
         Kind::Uint32 => {
-            let number = go::try_parse_uint(value, 0).map_err(ValueError::Uint32)?;
+            let number = go::parse_uint(value, 0).map_err(ValueError::Uint32)?;
             u32::try_from(number).map_err(|_| ValueError::OutOfRange)?;
         }
         Kind::Duration => _ = parse_duration(value)?,
-        Kind::Days => _ = go::try_parse_days(not_negative(value)?)?,
+        Kind::Days => _ = go::parse_days(not_negative(value)?)?,
         Kind::Urls if flag.default.is_empty() && value.is_empty() => {}
         Kind::Urls => _ = parse_urls(value)?,
         Kind::OneOf(values) if values.contains(&value) => {}
@@ -353,7 +353,7 @@ fn parse_urls(text: &str) -> Result<Vec<Url>, ValueError> {
 
 /// Parses a duration in Go's format.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, ValueError> {
-    Ok(go::try_parse_duration(not_negative(text)?)?)
+    Ok(go::parse_duration(not_negative(text)?)?)
 }
 
 /// Refuses a negative duration, because no flag gives it a meaning.

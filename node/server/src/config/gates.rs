@@ -40,8 +40,7 @@ pub(super) enum GateError {
 pub(super) fn check(text: &str) -> Result<(), GateError> {
     for part in parts(text) {
         let (name, value) = part.split_once('=').ok_or_else(|| GateError::MissingValue(part.to_owned()))?;
-        go::try_parse_bool(value.trim())
-            .map_err(|reason| GateError::InvalidValue { setting: part.to_owned(), reason })?;
+        go::parse_bool(value.trim()).map_err(|reason| GateError::InvalidValue { setting: part.to_owned(), reason })?;
         if !KNOWN.contains(&name.trim()) {
             return Err(GateError::Unknown(name.to_owned()));
         }
@@ -61,7 +60,7 @@ pub(super) fn check_dependencies(text: &str) -> Result<(), GateError> {
 pub(super) fn is_on(text: &str, gate: &str) -> bool {
     let last = |name: &str| {
         let given = parts(text).filter_map(|part| part.split_once('=')).filter(|(given, _)| given.trim() == name);
-        given.last().and_then(|(_, value)| go::try_parse_bool(value.trim()).ok())
+        given.last().and_then(|(_, value)| go::parse_bool(value.trim()).ok())
     };
     last(gate).or_else(|| last("AllAlpha")).unwrap_or(false)
 }

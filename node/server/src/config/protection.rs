@@ -135,7 +135,7 @@ fn is_same(flag: &Flag, one: &str, other: &str) -> bool {
 }
 
 fn boolean(text: &str) -> Option<bool> {
-    go::try_parse_bool(&file::yaml_boolean(text)).ok()
+    go::parse_bool(&file::yaml_boolean(text)).ok()
 }
 
 #[cfg(test)]

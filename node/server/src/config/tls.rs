@@ -127,8 +127,8 @@ impl Tls {
         }
         // With a self-signed certificate there is no CA, so client certificates are not requested, as in etcd.
         let acceptor = match &self.self_signed {
-            Some(it) => Acceptor::with_options(&it.files()?, false, self.options.clone()),
-            None => Acceptor::with_options(&self.files, self.client_cert_auth, self.options.clone()),
+            Some(it) => Acceptor::new(&it.files()?, false, self.options.clone()),
+            None => Acceptor::new(&self.files, self.client_cert_auth, self.options.clone()),
         };
         acceptor.map(Some)
     }
@@ -140,13 +140,13 @@ impl Tls {
     /// A certificate, key, CA or revocation file is unreadable or invalid.
     pub fn connector<'a>(&self, mut urls: impl Iterator<Item = &'a Url>) -> Result<Connector, TlsError> {
         if let Some(it) = &self.self_signed {
-            return Connector::with_options(&it.files()?, Trust::Anyone, self.options.clone());
+            return Connector::new(&it.files()?, Trust::Anyone, self.options.clone());
         }
         let files = if self.client_files.is_empty() { &self.files } else { &self.client_files };
         if files == &Files::default() && !urls.any(Url::is_secure) {
             return Ok(Connector::plain());
         }
-        Connector::with_options(files, Trust::Verified, self.options.clone())
+        Connector::new(files, Trust::Verified, self.options.clone())
     }
 }
 

@@ -102,7 +102,7 @@ async fn open(configured: &MemberConfig, connector: &Connector, is_excluded: boo
 async fn convert(config: &MemberConfig) -> Result<(), LaunchError> {
     let ttl_min = quorate_core::replica::ttl_min(config.election_timeout);
     let flags = conversion::Flags { bcrypt_cost: config.bcrypt_cost, learners_max: config.learners_max, ttl_min };
-    conversion::convert_with(&config.data_dir, config.wal_dir.as_deref(), flags).await?;
+    conversion::convert(&config.data_dir, config.wal_dir.as_deref(), flags).await?;
     Ok(())
 }
 

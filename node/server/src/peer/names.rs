@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_core::NodeId;
 use quorate_etcd::config_error::ConfigError;
-use quorate_etcd::initial_cluster::{InitialMember, are_equal_with, may_be_equal, own_member_with};
+use quorate_etcd::initial_cluster::{self, InitialMember, are_equal, may_be_equal};
 use quorate_member::url::{Address, Url};
 use quorate_system::net;
 use tracing::warn;
@@ -31,7 +31,7 @@ impl Resolved {
     }
 
     pub(super) fn are_equal(&self, urls: &[Url], others: &[Url]) -> bool {
-        are_equal_with(urls, others, |url| self.0.get(url).cloned().unwrap_or_default())
+        are_equal(urls, others, |url| self.0.get(url).cloned().unwrap_or_default())
     }
 }
 
@@ -61,12 +61,12 @@ pub(crate) async fn own_member(
 ) -> Result<NodeId, ConfigError> {
     let listed = cluster.iter().find(|member| member.name == name).map_or(&[][..], |member| &member.peer_urls);
     let resolved = Resolved::differences(listed, advertised, timeout).await;
-    own_member_with(cluster, name, advertised, |urls, others| resolved.are_equal(urls, others)).map_err(|error| {
-        match resolved.0.iter().find(|(_, addresses)| addresses.is_empty()) {
+    initial_cluster::own_member(cluster, name, advertised, |urls, others| resolved.are_equal(urls, others)).map_err(
+        |error| match resolved.0.iter().find(|(_, addresses)| addresses.is_empty()) {
             Some((url, _)) => ConfigError { message: format!("{} (failed to resolve {url})", error.message), ..error },
             None => error,
-        }
-    })
+        },
+    )
 }
 
 /// Runs [`own_member`] for synchronous code. It uses a new thread, because the caller may be inside a runtime.
@@ -81,7 +81,7 @@ pub(crate) fn own_member_blocking(
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
         runtime.block_on(own_member(cluster, name, advertised, timeout))
     };
-    own_member_with(cluster, name, advertised, <[Url]>::eq).or_else(|_| {
+    initial_cluster::own_member(cluster, name, advertised, <[Url]>::eq).or_else(|_| {
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().spawn_scoped(scope, resolve).map_err(failed)?;
             thread.join().expect("resolving does not panic")

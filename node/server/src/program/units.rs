@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_etcd::go::try_parse_duration;
+use quorate_etcd::go::parse_duration;
 
 use crate::config::Kind;
 use crate::config::table::find;
@@ -23,7 +23,7 @@ pub(super) fn hint(message: &str) -> Option<String> {
     if !matches!(flag.kind, Kind::Int | Kind::Uint | Kind::Uint32) || value.parse::<i128>().is_ok() {
         return None;
     }
-    let (about, duration) = (flag.description().concat(), try_parse_duration(&value.replace(' ', "")).ok());
+    let (about, duration) = (flag.description().concat(), parse_duration(&value.replace(' ', "")).ok());
     let in_units = |unit: Duration| exact(duration?.as_nanos(), unit.as_nanos()).map(|number| number.to_string());
     let (unit, example) = match name {
         _ if name.ends_with("-megabytes") => ("megabytes", None),

@@ -63,7 +63,7 @@ pub(super) fn refuse(error: &ConfigError, warnings: &[String], has_log_format: b
         print_error(format_args!("{message}\n{}", text()));
         hint.iter().for_each(print_error);
     } else {
-        logging::start_on_stderr_as(Level::INFO, Some(LogFormat::Json));
+        logging::start_on_stderr(Level::INFO, Some(LogFormat::Json));
         warnings.for_each(|warning| warn!("{warning}"));
         warn!(error = message, advice = unit::advice(message).or(of_value).as_deref(), "failed to verify flags");
     }

@@ -41,7 +41,7 @@ impl Command {
             return Ok(Request::Help(self.help()));
         };
         let flags = self.groups.iter().flat_map(|group| group.flags).chain([&HELP]);
-        let args = Args::try_parse(flags, &[&args[..at], &args[at + 1..]].concat())?;
+        let args = Args::parse(flags, &[&args[..at], &args[at + 1..]].concat())?;
         Ok(match args.bool(HELP.name) {
             true => Request::Help(format!("start the {}\n\n{}", self.about, self.usage())),
             // Positional arguments are ignored, as in etcd.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use quorate_etcd::pflag::Args;
 use quorate_system::dns::{Offer, ServiceRecord, offers};
-use quorate_tls::{Connector, Files, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, Trust};
 use tokio::time::timeout;
 use tower_service::Service as _;
 use tracing::{info, warn};
@@ -50,7 +50,7 @@ pub(super) async fn discover(flags: &Args, ca: &str) -> Result<Vec<Discovered>, 
     }
     let trusted_ca = Some(flags.string(ca)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let files = Files { trusted_ca, ..Files::default() };
-    let connector = Connector::new(&files, Trust::Verified, TlsVersion::Tls12, TlsVersion::Tls13);
+    let connector = Connector::new(&files, Trust::Verified, Options::default());
     let connector = connector.map_err(|error| StartError::new(error.to_string()))?;
     let mut secure = Vec::new();
     for endpoint in found {

@@ -111,7 +111,7 @@ impl Proxy {
 }
 
 async fn start(flags: Args) -> Result<ExitCode, StartError> {
-    logging::start_on_stderr(if flags.bool("debug") { Level::DEBUG } else { Level::INFO });
+    logging::start_on_stderr(if flags.bool("debug") { Level::DEBUG } else { Level::INFO }, None);
     let options = Options::new(&flags, discover(&flags, "cacert").await?)?;
     options.warnings.iter().for_each(|warning| warn!("{warning}"));
     let address = &options.listen_addr;

@@ -36,7 +36,7 @@ pub(super) const COMMAND: Command =
     Command { name: "gateway", about: "gateway", groups: GATEWAY, start: |flags| Box::pin(start(flags)) };
 
 async fn start(flags: Args) -> Result<ExitCode, StartError> {
-    logging::start_on_stderr(tracing::Level::INFO);
+    logging::start_on_stderr(tracing::Level::INFO, None);
     let verifies = !flags.string("discovery-srv").is_empty() && !flags.bool("insecure-discovery");
     if !verifies && !flags.string("trusted-ca-file").is_empty() {
         return Err(StartError::new(

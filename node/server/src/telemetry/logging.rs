@@ -46,28 +46,12 @@ pub enum LogFormat {
     Console,
 }
 
-/// The queue of log lines, if logging was started with [`start_in_background`].
+/// The queue of log lines, if logging was started with [`start`].
 static BACKGROUND: OnceLock<Background> = OnceLock::new();
 
-/// Starts logging. The thread that logs a line also writes it. Call once.
-///
-/// # Errors
-/// Returns a one-line message that names the output that cannot be opened.
-///
-/// # Panics
-/// If logging was started before.
-pub fn start(level: Level, format: LogFormat, outputs: &[LogOutput]) -> Result<(), String> {
-    subscribe(level, Lines::Etcd(format), Outputs::open(outputs).map_err(|error| error.to_string())?);
-    Ok(())
-}
-
-/// Starts logging as [`start`] does, but a dedicated thread writes the lines, so logging never blocks. Call [`flush`]
-/// before the process exits. If `format` is `None`, it is chosen as in [`start_on_stderr`].
-pub(crate) fn start_in_background(
-    level: Level,
-    format: Option<LogFormat>,
-    outputs: &[LogOutput],
-) -> Result<(), output::OpenError> {
+/// Starts logging. A dedicated thread writes the lines, so logging never blocks. Call this once, and call [`flush`] before
+/// the process exits. If `format` is `None`, it is chosen as in [`start_on_stderr`].
+pub(crate) fn start(level: Level, format: Option<LogFormat>, outputs: &[LogOutput]) -> Result<(), output::OpenError> {
     let format = Lines::new(format, outputs);
     let outputs = Outputs::open(outputs)?;
     let background = Background::start(
@@ -98,16 +82,8 @@ fn subscribe(level: Level, format: Lines, writer: impl for<'a> MakeWriter<'a> + 
     tracing_subscriber::registry().with(lines).with(filter).init();
 }
 
-/// Starts logging on stderr, for programs without logging options. The format is JSON, unless a person reads stderr.
-///
-/// # Panics
-/// If logging was started before.
-pub fn start_on_stderr(level: Level) {
-    start_on_stderr_as(level, None);
-}
-
-/// Starts logging on stderr, in `format` if the user has chosen one.
-pub(crate) fn start_on_stderr_as(level: Level, format: Option<LogFormat>) {
+/// Starts logging on stderr. Without a `format`, it writes JSON unless a person reads stderr.
+pub(crate) fn start_on_stderr(level: Level, format: Option<LogFormat>) {
     let outputs = [LogOutput::Stderr];
     subscribe(level, Lines::new(format, &outputs), Outputs::open(&outputs).expect("stderr needs no opening"));
 }

@@ -15,7 +15,7 @@ use quorate_api::mvccpb::KeyValue;
 use quorate_core::NodeId;
 use quorate_member::url::Url;
 use quorate_system::service_manager;
-use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, TlsError, Trust};
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
@@ -130,7 +130,7 @@ impl Registry {
         call: impl AsyncFn(KvClient<Channel>, Option<String>) -> Result<T, Status>,
     ) -> Result<T, RegistryError> {
         let connector = match self.is_secure || self.endpoints.iter().any(|it| it.starts_with("https://")) {
-            true => Connector::new(&self.files, self.trust, TlsVersion::Tls12, TlsVersion::Tls13)?,
+            true => Connector::new(&self.files, self.trust, Options::default())?,
             false => Connector::plain(),
         };
         let mut pause = Duration::from_secs(1);

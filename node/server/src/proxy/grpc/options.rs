@@ -148,7 +148,7 @@ fn acceptor(flags: &Args, warnings: &mut Vec<String>) -> Result<Option<Acceptor>
         }
         files = self_signed_files(flags)?;
     }
-    Acceptor::with_options(&files, false, options).map(Some).map_err(refuse)
+    Acceptor::new(&files, false, options).map(Some).map_err(refuse)
 }
 
 /// Returns the files of the self-signed certificate for `--auto-tls`, and generates them if necessary.

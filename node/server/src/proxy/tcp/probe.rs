@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_client::{Boxed, Transport, grpc};
 use quorate_member::client::Report;
-use quorate_tls::{Connector, Files, TlsError, TlsVersion, Trust};
+use quorate_tls::{Connector, Files, Options, TlsError, Trust};
 
 use crate::proxy::connection::{Connection, Dial, log_change};
 
@@ -32,7 +32,7 @@ struct Member {
 impl Prober {
     pub(super) fn new(addresses: impl Iterator<Item = String>) -> Result<Self, TlsError> {
         // A probe contains no secret, and clients verify the member's certificate themselves.
-        let connector = Connector::new(&Files::default(), Trust::Anyone, TlsVersion::Tls12, TlsVersion::Tls13)?;
+        let connector = Connector::new(&Files::default(), Trust::Anyone, Options::default())?;
         let dial =
             Dial { connector, is_secure: false, ping_interval: None, ping_timeout: Duration::ZERO, pings_idle: false };
         Ok(Self { dial, members: addresses.map(|address| Member { address, ..Member::default() }).collect() })
