@@ -13,9 +13,6 @@
 #[cfg(test)]
 mod tests;
 
-#[cfg(test)]
-pub(crate) mod memory;
-
 use std::collections::VecDeque;
 use std::io;
 

@@ -7,7 +7,7 @@ use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, Term, raft};
 
 use super::io::{Input, Output};
 use super::*;
-use crate::archive::memory::MemoryArchive;
+use crate::archive::Run;
 use crate::etcd_dir::RawEntry;
 use crate::peer::{Answer, Kind, Message};
 
@@ -22,7 +22,7 @@ const LAST: u64 = 6;
 struct Member {
     adapter: Adapter,
     driver: Driver,
-    archive: MemoryArchive,
+    archive: Vec<Run>,
     now: Instant,
 }
 
@@ -69,7 +69,7 @@ impl Member {
         let (mut replica, now) = (empty_replica(), Instant(0));
         let config = Config { forbids_unplanned_switch: true, learners_max: 1 };
         let adapter = Adapter::start(config, &mut replica, StateHash::NotStarted, None, now).unwrap();
-        let mut member = Self { adapter, driver: Driver::new(replica), archive: MemoryArchive::default(), now };
+        let mut member = Self { adapter, driver: Driver::new(replica), archive: Vec::new(), now };
         let program = Program::Etcd { server: Version::OLDEST, cluster: Some(Version::OLDEST) };
         let answer = Some(Answer::Version(program));
         member.turn(vec![Input::Answer { from: NodeId(LEADER), question: Question::Version, answer }]);
@@ -86,8 +86,8 @@ impl Member {
             self.adapter.run_turn(self.now, &mut self.driver, (&mut Vec::new(), &mut inputs), (&mut effects, &mut out));
             for output in out {
                 match output {
-                    Output::Archive(run) => self.archive.add(run),
-                    Output::Find(lookup) => inputs.push(Input::Found(lookup, self.archive.find(lookup))),
+                    Output::Archive(run) => self.archive.push(run),
+                    Output::Find(lookup) => inputs.push(Input::Found(lookup, lookup.trace(self.archive.iter()).ok())),
                     output => others.push(output),
                 }
             }
