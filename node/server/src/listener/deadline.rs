@@ -1,17 +1,17 @@
 //! Enforces the deadlines that clients set on their calls. (gRPC: `grpc-timeout`)
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::{Extensions, HeaderMap, HeaderValue, header};
 use axum::response::Response;
-use hyper::body::{Frame, SizeHint};
+use futures_util::{StreamExt as _, stream};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Frame;
 use quorate_member::status::{Code, Status};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Instant;
 use tower_service::Service as _;
 
 use crate::http2::grpc_timeout;
@@ -52,9 +52,7 @@ pub(crate) async fn call(mut router: Router, mut request: Request, timeout: Dura
     let deadline = Instant::now() + timeout;
     request.extensions_mut().insert(Deadline(deadline));
     match tokio::time::timeout_at(deadline, router.call(request)).await {
-        Ok(Ok(response)) => response.map(|body| {
-            Body::new(TimedBody { body, deadline: Box::pin(tokio::time::sleep_until(deadline)), is_over: false })
-        }),
+        Ok(Ok(response)) => response.map(|body| until(body, deadline)),
         Ok(Err(never)) => match never {},
         Err(_) => tonic::Status::from(exceeded()).into_http(),
     }
@@ -64,49 +62,33 @@ fn exceeded() -> Status {
     Status::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
-/// The body of a response, ended by the deadline.
-struct TimedBody {
-    body: Body,
-    deadline: Pin<Box<Sleep>>,
-    is_over: bool,
+/// Returns a body that ends at `deadline`. It then drops `body`, which cancels the call.
+fn until(body: Body, deadline: Instant) -> Body {
+    // A response without a body must end with its headers, which have the status.
+    if body.is_end_stream() {
+        return body;
+    }
+    let frames = stream::unfold(Some(body), move |body| async move {
+        let mut body = body?;
+        match tokio::time::timeout_at(deadline, body.frame()).await {
+            Ok(frame) => Some((frame?, Some(body))),
+            Err(_) => Some((Ok(Frame::trailers(exceeded_trailers())), None)),
+        }
+    });
+    Body::new(StreamBody::new(frames.fuse()))
 }
 
-impl HttpBody for TimedBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        if self.is_over {
-            return Poll::Ready(None);
-        }
-        if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
-            return Poll::Ready(frame);
-        }
-        std::task::ready!(std::future::Future::poll(self.deadline.as_mut(), context));
-        self.is_over = true;
-        self.body = Body::empty(); // Dropping the body cancels the call.
-        let Status { code, message } = exceeded();
-        let mut trailers = HeaderMap::new();
-        trailers.insert("grpc-status", HeaderValue::from(code as i32));
-        trailers.insert("grpc-message", HeaderValue::try_from(message).expect("the text is ASCII"));
-        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.is_over || self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
+fn exceeded_trailers() -> HeaderMap {
+    let Status { code, message } = exceeded();
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", HeaderValue::from(code as i32));
+    trailers.insert("grpc-message", HeaderValue::try_from(message).expect("the text is ASCII"));
+    trailers
 }
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::BodyExt as _;
+    use axum::body::Bytes;
 
     use super::*;
 
