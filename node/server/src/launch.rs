@@ -204,7 +204,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     }
     let migration = Arc::new(Migration::new(id, config.migration, stage));
     let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
-    let member = Member::start_following(parts, following, Box::new(sizing::for_applier(sizing)));
+    let member = Member::start(parts, following, Box::new(sizing::for_applier(sizing)));
     let archive_orders = archiver.as_ref().map(|archiver| archiver.orders.clone());
     let archiving = archiver.map(|archiver| archiver.start(id, [cluster, flagged_cluster], member.clone(), &metrics));
     let server = Arc::new_cyclic(|this| Server {

@@ -106,7 +106,7 @@ pub trait Observer: Send + Sync + 'static {
     fn fatal(&self, reason: &str) -> !;
 }
 
-/// The components that [`Member::start`] needs.
+/// The components that a [`Member`] starts with.
 pub struct Parts<D, B: Backends, P, O> {
     /// The recovered consensus state.
     pub replica: Replica,
@@ -174,22 +174,11 @@ pub struct WatchStream<S: Send + Sync + 'static> {
 }
 
 impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
-    /// Starts the threads.
+    /// Starts the threads of a member that may follow etcd.
     ///
     /// # Panics
     /// If the system cannot start a thread.
-    pub fn start<D, B, P, O>(parts: Parts<D, B, P, O>) -> Self
-    where
-        D: Disk + Send + 'static,
-        B: Backends<Backend: Backend<Snapshot = S> + Send, Filling: Send> + Send + 'static,
-        P: Peers,
-        O: Observer,
-    {
-        Self::start_following(parts, None, Box::new(|_| {}))
-    }
-
-    /// Starts the threads of a member that may follow etcd.
-    pub(crate) fn start_following<D, B, P, O>(
+    pub(crate) fn start<D, B, P, O>(
         parts: Parts<D, B, P, O>,
         following: Option<Following>,
         resize: apply_worker::Resize<B>,
