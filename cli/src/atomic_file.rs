@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use quorate_storage::file_disk::sync_dir;
 
 /// Returns the temporary file for `path`. As for etcdctl's snapshots, it has the suffix `.part`.
-pub fn part_of(path: &Path) -> PathBuf {
+pub(crate) fn part_of(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".part");
     PathBuf::from(name)

@@ -21,8 +21,6 @@ use crate::cause::tell_why_waiting;
 use crate::client::Client;
 use crate::progress::Progress;
 
-pub use crate::atomic_file::part_of;
-
 /// A locked temporary file, which is deleted on drop.
 #[derive(Debug)]
 struct Part {
@@ -259,6 +257,7 @@ impl Received {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::atomic_file::part_of;
 
     fn check(chunks: &[(u64, usize)]) -> Result<(), String> {
         let mut received = Received::default();

@@ -4,7 +4,8 @@ use std::error::Error;
 use std::io;
 
 use quorate_doctor::cause::{Cause, Problem};
-use quorate_tls::{Alert, HandshakeError, Refusal, UnresolvedHost};
+use quorate_system::net::LookupError;
+use quorate_tls::{Alert, HandshakeError, Refusal};
 use tonic::{Code, Status};
 
 use crate::connection::{AddressError, ConnectError, NOT_HTTP2};
@@ -50,7 +51,7 @@ fn of_io(error: &io::Error) -> Option<Problem> {
         (_, io::ErrorKind::ConnectionRefused) => Some(Problem::ConnectionRefused),
         (_, io::ErrorKind::NotFound) if error.raw_os_error().is_some() => Some(Problem::MissingSocket),
         (_, io::ErrorKind::TimedOut) => Some(Problem::TimedOut),
-        _ => error.get_ref()?.is::<UnresolvedHost>().then_some(Problem::UnresolvedHost),
+        _ => error.get_ref()?.is::<LookupError>().then_some(Problem::UnresolvedHost),
     }
 }
 

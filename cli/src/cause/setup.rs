@@ -5,7 +5,7 @@ use quorate_doctor::setup::Setup;
 use crate::client::Config;
 use crate::web;
 
-/// Fetches the report of the member at `endpoint`. It is empty for etcd and for earlier releases.
+/// Fetches the report of the member at `endpoint`. It is empty for etcd.
 pub(crate) async fn fetch(config: &Config, endpoint: &str) -> Setup {
     web::get(config, endpoint, "/setup").await.map(|page| Setup::parse(&page.text)).unwrap_or_default()
 }

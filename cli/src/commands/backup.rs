@@ -12,11 +12,12 @@ use std::time::Duration;
 use tonic::Code;
 
 use self::schedule::Schedule;
+use crate::atomic_file::part_of;
 use crate::cause::tell_why_waiting;
 use crate::client::Client;
 use crate::commands::one_member::{self, CONFIRMATION_TIMEOUT, current_header};
 use crate::commands::{Context, Tool};
-use crate::download::{DownloadError, Draft, is_stream, part_of, save_to_stream};
+use crate::download::{DownloadError, Draft, is_stream, save_to_stream};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;

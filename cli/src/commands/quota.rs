@@ -88,7 +88,7 @@ fn name(prefix: &[u8], style: Style) -> String {
 /// Adds the next step to the errors of a cluster that has no prefix quotas yet.
 fn explain(context: &Context, status: Status) -> Failure {
     if status.code() == Code::Unimplemented {
-        Failure::error("the server has no prefix quotas, because it runs etcd or an older version of Quorate")
+        Failure::error("the server has no prefix quotas, because it runs etcd")
     } else if status.message() == quorate_core::error::Error::FeatureLevelTooLow.to_string() {
         Failure::error(format!(
             "prefix quotas need feature level {}: upgrade all members, and run \"{} upgrade finalize\"",

@@ -87,7 +87,7 @@ async fn of_cluster(context: &Context, request: UsageRequest) -> Result<Report> 
     }
     let name = context.invocation();
     Err(Failure::error(format!(
-        "the server cannot report its usage, because it runs etcd or an older version of Quorate: run \
+        "the server cannot report its usage, because it runs etcd: run \
          \"{name} snapshot save FILE\", and then \"{name} usage --snapshot FILE\""
     )))
 }

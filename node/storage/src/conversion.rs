@@ -40,8 +40,7 @@ use quorate_system::private;
 use quorate_system::service_manager::{self, State};
 use tracing::{info, warn};
 
-pub use crate::datadir::is_etcd;
-use crate::datadir::{DataDir, DataDirError, unused_name, when_free};
+use crate::datadir::{DataDir, DataDirError, is_etcd, unused_name, when_free};
 use crate::file_disk::sync_dir;
 use crate::fjall::{FjallBackends, Options};
 use crate::naming::{UNNAMED, name_state};

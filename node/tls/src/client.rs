@@ -40,7 +40,7 @@ pub enum Trust {
 /// Opens connections for tonic, with TLS for `https` URLs and without it for others. New connections use the current
 /// contents of the certificate files.
 ///
-/// A connection error may contain a [`HandshakeError`](crate::HandshakeError) or an [`UnresolvedHost`](crate::UnresolvedHost).
+/// A connection error may contain a [`HandshakeError`](crate::HandshakeError) or a [`LookupError`](quorate_system::net::LookupError).
 #[derive(Clone)]
 pub struct Connector {
     tls: Option<Arc<Reloading<ClientConfig>>>,

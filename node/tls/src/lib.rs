@@ -32,8 +32,6 @@ pub use client::{Connector, Trust};
 pub use files::{Files, TlsError, TlsVersion};
 pub use handshake::{Alert, HandshakeError};
 pub use name::{AllowedNames, common_name};
-#[doc(inline)]
-pub use quorate_system::net::LookupError as UnresolvedHost;
 pub use refusal::{Refusal, Timestamp};
 pub use self_signed::self_signed;
 pub use server::{Accepted, Acceptor, Rejected};

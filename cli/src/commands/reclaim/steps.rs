@@ -40,7 +40,7 @@ const PROBE_TTL_SECONDS: i64 = 60;
 /// What the command is about to do.
 pub(super) struct Plan {
     pub(super) revision: i64,
-    /// etcd and Quorate 0.1.0 do not report the size of their history.
+    /// etcd does not report the size of its history.
     pub(super) history_bytes: Option<u64>,
     /// The names of the members to defragment, in order.
     pub(super) etcd_members: Vec<String>,

@@ -44,7 +44,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// With `--forbid-unplanned-switch`, fails on any obstacle instead of waiting.
 pub(super) async fn await_conversion(config: &MemberConfig, connector: &Connector) -> Result<(), ConversionError> {
     // A forced cluster has no other members, so it never contacts the one that the directory came from.
-    if !conversion::is_etcd(&config.data_dir) || config.forces_new_cluster {
+    if !quorate_storage::datadir::is_etcd(&config.data_dir) || config.forces_new_cluster {
         return Ok(());
     }
     let (own, others): (Vec<_>, Vec<_>) =
