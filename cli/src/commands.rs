@@ -9,10 +9,12 @@ mod cert;
 mod changes;
 mod check;
 mod completion;
+mod condition;
 mod contexts;
 mod definition;
 mod del_preview;
 mod doctor;
+mod edit;
 mod endpoint;
 mod examine;
 mod export;
@@ -35,6 +37,7 @@ mod move_leader;
 mod offline;
 mod one_member;
 mod program;
+mod put;
 mod quota;
 mod reclaim;
 #[cfg(test)]
@@ -249,7 +252,7 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
     }
     let (found, rest) = find(&program, raw.clone())
         .map_err(|failure| Failed { failure, advice: advice::of_unknown_command(&program, &raw) })?;
-    let own = if matches!(found, Found::Nothing) { program.own_flags() } else { found.flags() };
+    let own = if matches!(found, Found::Nothing) { program.own_flags() } else { found.flags(program.tool) };
     let flags = || own.iter().chain(program.global_flags()).chain([&global::HELP_FLAG]);
     let mut args = Args::parse(flags(), &rest).map_err(|error| {
         let message = error.to_string();

@@ -43,6 +43,21 @@ impl Failure {
         Failure { code: 5, message: Some(message.into()) }
     }
 
+    /// The condition of a write has failed, so nothing was changed (exit code 10).
+    pub fn unmet(message: impl Into<String>) -> Failure {
+        Failure { code: 10, message: Some(message.into()) }
+    }
+
+    /// Another client still holds a lock at the end of the wait (exit code 11).
+    pub fn still_locked(message: impl Into<String>) -> Failure {
+        Failure { code: 11, message: Some(message.into()) }
+    }
+
+    /// A conditional write may or may not be applied (exit code 12).
+    pub fn unknown_outcome(message: impl Into<String>) -> Failure {
+        Failure { code: 12, message: Some(message.into()) }
+    }
+
     /// Invalid arguments (exit code 128).
     pub fn bad_args(message: impl ToString) -> Failure {
         Failure { code: 128, message: Some(message.to_string()) }
@@ -51,6 +66,12 @@ impl Failure {
     /// Exit code `code` without a message.
     pub fn silent(code: u8) -> Failure {
         Failure { code, message: None }
+    }
+
+    /// Adds `lines` below the message.
+    #[must_use]
+    pub fn and(self, lines: &str) -> Failure {
+        Failure { message: self.message.map(|message| format!("{message}\n{lines}")), ..self }
     }
 }
 

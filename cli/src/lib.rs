@@ -22,6 +22,7 @@ pub mod download;
 pub mod failure;
 mod global;
 mod history;
+mod id;
 pub mod json;
 mod key_range;
 mod levels;

@@ -17,7 +17,7 @@ use tokio::signal::unix::SignalKind;
 
 pub use auth::{Changed, Role, User};
 pub use endpoint::{Downgraded, Hashes, Health, HealthList, LeaderMoved, Statuses};
-pub(crate) use kv::{kv_json, shown};
+pub(crate) use kv::{LeasedPut, RangeWithText, kv_json, shown};
 pub use lease::{KeepAlive, LeaseRevoked, TimeToLive};
 pub use member::{MemberAdded, MemberPromoted, MemberRemoved, MemberUpdated};
 pub use watch::WatchEvents;

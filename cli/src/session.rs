@@ -16,6 +16,7 @@ use quorate_api::etcdserverpb::response_op::Response;
 use quorate_api::etcdserverpb::{
     Compare, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
+use quorate_api::mvccpb::KeyValue;
 use quorate_api::mvccpb::event::EventType;
 use quorate_client::renew_when_due;
 use quorate_member::client::{Lease, backoff};
@@ -33,6 +34,8 @@ pub struct Session {
     client: Arc<Client>,
     /// The lease.
     pub lease: i64,
+    /// The granted TTL, in seconds.
+    pub ttl: i64,
     /// Changes with each renewal, and closes when the lease has ended or may have expired.
     deadlines: watch::Receiver<Deadlines>,
 }
@@ -60,7 +63,7 @@ impl Session {
                 () = sender.closed() => {}
             }
         });
-        Ok(Session { client, lease, deadlines })
+        Ok(Session { client, lease, ttl: granted.ttl, deadlines })
     }
 
     /// Returns a receiver of the deadlines after each renewal. It closes when the lease is lost.
@@ -168,6 +171,11 @@ impl QueueEntry {
         }
     }
 
+    /// Returns the oldest entry of the queue, which holds the lock.
+    pub(crate) async fn holder(&self, client: &Client) -> Result<Option<KeyValue>> {
+        Ok(client.range(oldest(self.prefix.clone(), self.end.clone())).await?.kvs.pop())
+    }
+
     /// Returns the cluster's current revision, or `None` if this entry no longer exists.
     pub(crate) async fn confirm(&self, client: &Client) -> std::result::Result<Option<i64>, Status> {
         let response = client.range(read(&self.key)).await?;
@@ -211,6 +219,18 @@ async fn wait_for_delete(client: &Arc<Client>, key: Bytes, revision: i64) -> Res
 /// A linearizable read of `key`.
 pub fn read(key: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), ..Default::default() }
+}
+
+/// A read of the key that was created first among those from `key` up to `range_end`.
+pub(crate) fn oldest(key: Bytes, range_end: Bytes) -> RangeRequest {
+    RangeRequest {
+        key,
+        range_end,
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..Default::default()
+    }
 }
 
 fn absent(key: &Bytes) -> Compare {

@@ -245,8 +245,7 @@ fn known(context: &Context, error: &str) -> Option<String> {
             let id = args.is_given("lease").then(|| args.string("lease"))?;
             let ttl = Some(id).filter(|id| id.len() < 8 && id.bytes().all(|byte| byte.is_ascii_digit()))?;
             format!(
-                "--lease takes a lease ID, not a TTL. To make a key expire after {ttl} seconds, run \
-                 \"lease grant {ttl}\" and pass the ID that it prints to --lease."
+                "--lease takes a lease ID, not a TTL. To make a key expire after {ttl} seconds, pass --ttl {ttl}s."
             )
         }
         _ if has("request is too large") || has("message length too large") || has("message larger than max") => {

@@ -33,7 +33,8 @@ pub(super) fn route(program: &Program, raw: &[Word], vars: &BTreeMap<String, Str
     let is_ls = |found: &Found| matches!(found, Found::Command(command) if command.name == "ls");
     let v3 = lookup(program, raw.to_vec()).ok().filter(|(found, _)| !is_ls(found));
     let works_in_v3 = v3.as_ref().is_some_and(|(found, rest)| {
-        let args = Args::parse(found.flags().iter().chain(program.global_flags()).chain([&HELP_FLAG]), rest);
+        let args =
+            Args::parse(found.flags(program.tool).iter().chain(program.global_flags()).chain([&HELP_FLAG]), rest);
         args.is_ok_and(|args| match found {
             Found::Command(command) => args.bool("help") || has_v3_arguments(command.name, &args, vars),
             Found::Group(_) | Found::Nothing => true,

@@ -110,7 +110,8 @@ pub(super) async fn complete(
 
 async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<String, String>) -> Values {
     let Ok((found, mut rest)) = find(program, before.to_vec()) else { return Values::Of(Vec::new()) };
-    let flags: Vec<&Flag> = found.flags().iter().chain(program.global_flags()).chain([&global::HELP_FLAG]).collect();
+    let flags: Vec<&Flag> =
+        found.flags(program.tool).iter().chain(program.global_flags()).chain([&global::HELP_FLAG]).collect();
     if !before.iter().any(|word| word == b"--") {
         let mut flag = None;
         if let Some((name, _)) = last.split_once('=').filter(|_| last.starts_with('-')) {

@@ -23,6 +23,10 @@ pub struct Command {
     pub about: &'static str,
     /// The command's flags, not including the global flags.
     pub flags: &'static [Flag],
+    /// The flags under the name etcdctl, if that name lacks some of `flags`.
+    etcdctl_flags: Option<&'static [Flag]>,
+    /// Lines that follow the example in quoratectl's help.
+    pub(super) notes: &'static str,
     /// An example command line, without the program's name.
     pub example: &'static str,
     /// The programs that offer this command.
@@ -53,6 +57,8 @@ pub(super) const fn command(section: Section, name: &'static str, handler: Handl
         usage: "",
         about: "",
         flags: &[],
+        etcdctl_flags: None,
+        notes: "",
         example: name,
         tools: &[Tool::Etcdctl, Tool::Quoratectl],
         section,
@@ -93,6 +99,14 @@ impl Command {
         Self { flags, ..self }
     }
 
+    pub(super) const fn etcdctl_flags(self, flags: &'static [Flag]) -> Self {
+        Self { etcdctl_flags: Some(flags), ..self }
+    }
+
+    pub(super) const fn notes(self, notes: &'static str) -> Self {
+        Self { notes, ..self }
+    }
+
     pub(super) const fn completes(self, arguments: &'static [Argument]) -> Self {
         Self { arguments, ..self }
     }
@@ -123,6 +137,11 @@ impl Command {
 
     pub(super) const fn at_most(self, arguments: usize) -> Self {
         Self { arguments_max: Some(arguments), ..self }
+    }
+
+    /// Returns the flags that the command accepts in `tool`.
+    pub(super) fn flags_in(&self, tool: Tool) -> &'static [Flag] {
+        self.etcdctl_flags.filter(|_| tool == Tool::Etcdctl).unwrap_or(self.flags)
     }
 
     /// Whether etcd's tools lack this command.

@@ -23,9 +23,9 @@ pub(super) enum Found {
 
 impl Found {
     /// The accepted flags, not including the global flags.
-    pub(super) fn flags(&self) -> &'static [Flag] {
+    pub(super) fn flags(&self, tool: Tool) -> &'static [Flag] {
         match self {
-            Self::Command(command) => command.flags,
+            Self::Command(command) => command.flags_in(tool),
             Self::Group(group) => group.flags,
             Self::Nothing => &[],
         }

@@ -1,4 +1,4 @@
-//! Writes that require their key to be unchanged, for `undo` and `import`.
+//! Writes that require their key to be unchanged, for `undo`, `import` and the conditions of `put`.
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -15,16 +15,20 @@ pub(super) const RETRIES_MAX: u32 = 8;
 /// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.
 pub(super) const TXN_BYTES: usize = 1 << 20;
 
-/// Returns the comparison that `key` has this `mod_revision`, and the operation that gives it `state`.
-pub(super) fn guarded(key: &Bytes, mod_revision: i64, state: Option<&KeyValue>) -> (Compare, RequestOp) {
-    let compare = Compare {
+/// Returns the comparison that `key` has this `mod_revision`, which is 0 for a missing key.
+pub(super) fn has_revision(key: &Bytes, mod_revision: i64) -> Compare {
+    Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
         key: key.clone(),
         range_end: Bytes::new(),
         target_union: Some(TargetUnion::ModRevision(mod_revision)),
-    };
-    let key = key.clone();
+    }
+}
+
+/// Returns the comparison that `key` has this `mod_revision`, and the operation that gives it `state`.
+pub(super) fn guarded(key: &Bytes, mod_revision: i64, state: Option<&KeyValue>) -> (Compare, RequestOp) {
+    let (compare, key) = (has_revision(key, mod_revision), key.clone());
     let request = match state {
         Some(kv) => {
             Request::RequestPut(PutRequest { key, value: kv.value.clone(), lease: kv.lease, ..Default::default() })

@@ -86,10 +86,11 @@ pub(super) fn command(program: &Program, command: &Command) -> String {
     let space = if usage.is_empty() { "" } else { " " };
     format!(
         "{about}\n\n{}\nExample:\n  {} {example}\n{}{}",
-        self::usage(program, &format!("{name}{space}{usage}"), command.flags),
+        self::usage(program, &format!("{name}{space}{usage}"), command.flags_in(program.tool)),
         program.name,
         match subcommands(program, name) {
             _ if *name == "completion" => super::completion::installation(program),
+            _ if !command.notes.is_empty() && program.tool == Tool::Quoratectl => format!("\n{}", command.notes),
             list if list.is_empty() => list,
             list => format!("\nAvailable Commands:\n{list}"),
         },

@@ -1,4 +1,4 @@
-//! `put`, `get` and `del`. `txn` also uses the request builders in this module.
+//! `get` and `del`, and the request builders that they share with `put` and `txn`.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
+use crate::commands::condition::{Condition, IF_REVISION};
 use crate::commands::definition::joined;
 use crate::commands::snapshot_keys::{self, SKIP_HASH_CHECK, SNAPSHOT, Snapshot};
 use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
@@ -13,9 +14,8 @@ use crate::commands::{Context, del_preview};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::key_range::prefix_range;
-use crate::print::{Format, Printer};
-use crate::script::{INPUT_MAX, read_value};
-use crate::{confirm, go, terminal};
+use crate::print::{Format, Printer, RangeWithText};
+use crate::{confirm, go, id, terminal};
 
 pub(super) const PUT_FLAGS: &[Flag] = &[
     Flag::bool("ignore-lease", "keep the key's current lease"),
@@ -57,13 +57,8 @@ pub(super) const DEL_FLAGS: &[Flag] = &[
 pub(super) const DEL_COMMAND_FLAGS: &[Flag] =
     &joined::<{ DEL_FLAGS.len() + 2 }>(DEL_FLAGS, &[del_preview::FLAG, confirm::YES]);
 
-/// `put`.
-pub(super) async fn put(context: &Context) -> Result<()> {
-    let limit = context.args.int("max-request-bytes").max(INPUT_MAX as i64).unsigned_abs();
-    let request = put_request(&context.args, || read_value(limit))?;
-    let response = context.client()?.put(request).await?;
-    context.printer.show(&response)
-}
+/// The flags of `del` under the name quoratectl.
+pub(super) const DEL_OWN_FLAGS: &[Flag] = &joined::<{ DEL_COMMAND_FLAGS.len() + 1 }>(DEL_COMMAND_FLAGS, &[IF_REVISION]);
 
 /// Builds the request for `put`. Calls `stdin` to read the value if the arguments have none.
 pub(super) fn put_request(args: &Args, stdin: impl FnOnce() -> Result<Vec<u8>>) -> Result<PutRequest> {
@@ -81,8 +76,9 @@ pub(super) fn put_request(args: &Args, stdin: impl FnOnce() -> Result<Vec<u8>>) 
         },
         _ => return Err(needs()),
     };
-    let lease = go::parse_int(args.string("lease"), 16)
-        .map_err(|why| Failure::bad_args(format!("bad lease ID ({why}), expecting ID in Hex")))?;
+    let lease = args.string("lease");
+    let lease = id::lease(lease)
+        .map_err(|why| Failure::bad_args(format!("bad lease ID ({why}), expecting ID in Hex{}", id::advice(lease))))?;
     Ok(PutRequest {
         key: Bytes::from(key.clone()),
         value: Bytes::from(value),
@@ -105,7 +101,8 @@ pub(super) async fn get(context: &Context) -> Result<()> {
         return Err(Failure::bad_args("print-value-only is only for `--write-out=simple`"));
     }
     printer = Printer { style: crate::print::Style { value_only, ..printer.style }, ..printer };
-    let decoder = Decoder::new(context)?;
+    let wants_text = args.bool(DECODE.name) && printer.format == Format::Json;
+    let decoder = if wants_text { Decoder::of_all_values(context) } else { Decoder::new(context)? };
     let mut response = if snapshot_keys::is_wanted(args)? {
         Snapshot::range(args, &request)?
     } else if args.bool("stream") {
@@ -113,6 +110,9 @@ pub(super) async fn get(context: &Context) -> Result<()> {
     } else {
         context.client()?.range(request).await?
     };
+    if wants_text {
+        return printer.show(&RangeWithText { response, managed_fields: decoder.managed_fields });
+    }
     decoder.replace(&mut response.kvs, value_only);
     printer.show(&response)
 }
@@ -175,7 +175,16 @@ pub(super) fn range_request(args: &Args) -> Result<RangeRequest> {
 /// `del`.
 pub(super) async fn del(context: &Context) -> Result<()> {
     let request = delete_request(&context.args)?;
-    if context.args.bool(del_preview::FLAG.name) {
+    let is_dry_run = context.args.bool(del_preview::FLAG.name);
+    if let Some(condition) = Condition::of(&context.args)? {
+        if !request.range_end.is_empty() || is_dry_run {
+            return Err(Failure::bad_args("--if-revision needs a single key, and excludes --dry-run"));
+        }
+        context.check_format()?;
+        let response = condition.delete(&context.client()?, request).await;
+        return context.printer.show(&response.map_err(|unwritten| unwritten.report(context))?);
+    }
+    if is_dry_run {
         return del_preview::show(context, request).await;
     }
     tokio::time::sleep(warn_of_range(&context.args)).await;

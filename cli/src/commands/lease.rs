@@ -7,8 +7,8 @@ use quorate_member::client::Lease;
 use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
-use crate::go;
 use crate::print::{Format, KeepAlive, LeaseRevoked, TimeToLive, write_stdout};
+use crate::{go, id};
 
 pub(super) const TIME_TO_LIVE_FLAGS: &[Flag] = &[Flag::bool("keys", "show the keys attached to the lease")];
 pub(super) const KEEP_ALIVE_FLAGS: &[Flag] = &[Flag::bool("once", "renew the lease once and exit")];
@@ -74,5 +74,6 @@ pub(super) async fn keep_alive(context: &Context) -> Result<()> {
 }
 
 fn lease_id(text: &str) -> Result<i64> {
-    go::parse_int(text, 16).map_err(|why| Failure::bad_args(format!("bad lease ID arg ({why}), expecting ID in Hex")))
+    id::lease(text)
+        .map_err(|why| Failure::bad_args(format!("bad lease ID arg ({why}), expecting ID in Hex{}", id::advice(text))))
 }

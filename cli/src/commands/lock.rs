@@ -3,21 +3,30 @@
 mod program;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
-use quorate_api::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
+use quorate_api::etcdserverpb::{RangeResponse, WatchCreateRequest};
+use quorate_api::mvccpb::KeyValue;
+use tokio::time::timeout;
 
 use self::program::Held;
 use crate::client::Client;
+use crate::commands::condition::quote_start;
+use crate::commands::definition::joined;
 use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::session::{QueueEntry, Session, read};
+use crate::go;
+use crate::session::{QueueEntry, Session, oldest, read};
 use crate::signals::{self, interrupted};
 use crate::watcher::Watcher;
 
 pub(super) const LOCK_FLAGS: &[Flag] = &[Flag::int("ttl", "10", "TTL of the lock's lease, in seconds")];
+const WAIT: Flag =
+    Flag::duration("wait", "", "exit with 11 if the lock is not free within this time (0s means at once)");
+/// The flags of `lock` under the name quoratectl.
+pub(super) const LOCK_OWN_FLAGS: &[Flag] = &joined::<{ LOCK_FLAGS.len() + 1 }>(LOCK_FLAGS, &[WAIT]);
 pub(super) const ELECT_FLAGS: &[Flag] = &[Flag::bool("listen", "observe the election instead of campaigning").or('l')];
 
 /// The session's TTL in an election, in seconds.
@@ -37,14 +46,21 @@ pub(super) async fn lock(context: &Context) -> Result<()> {
             return hold(context, &client, &session, name, b"").await;
         }
         let mut signals = signals::each()?;
-        let entry = acquire(&client, &session, name, b"", signals.recv()).await?;
+        let owner = if context.program.tool == Tool::Quoratectl { owner() } else { String::new() };
+        let entry = acquire(context, &client, &session, name, owner.as_bytes(), signals.recv()).await?;
         Held { context, client: &client, session: &session, entry: &entry }.run(exec, &mut signals).await
     };
     held.await.and(session.close().await)
 }
 
-/// Joins the queue for `name` and waits until its entry is the oldest.
+/// Returns the value of the lock's key, which tells other clients who holds the lock.
+fn owner() -> String {
+    format!("process {} on {}", std::process::id(), quorate_system::platform::host_name())
+}
+
+/// Joins the queue for `name` and waits until its entry is the oldest, or until `--wait` has passed.
 async fn acquire(
+    context: &Context,
     client: &Arc<Client>,
     session: &Session,
     name: &[u8],
@@ -53,7 +69,16 @@ async fn acquire(
 ) -> Result<QueueEntry> {
     let acquired = async {
         let entry = QueueEntry::join(client, session, name, value).await?;
-        entry.wait_until_oldest(client).await?;
+        let limit = context.args.is_given(WAIT.name).then(|| context.args.duration(WAIT.name));
+        match timeout(limit.unwrap_or(Duration::MAX), entry.wait_until_oldest(client)).await {
+            Ok(waited) => waited?,
+            // The time may also have run out during a call, so only the cluster knows whether the lock is held.
+            Err(_) => match entry.holder(client).await? {
+                Some(holder) if holder.create_revision < entry.revision => return Err(still_locked(&holder)),
+                Some(holder) if holder.key == entry.key => {}
+                _ => return Err(Failure::error(EXPIRED)),
+            },
+        }
         Ok(entry)
     };
     tokio::select! {
@@ -63,10 +88,19 @@ async fn acquire(
     }
 }
 
+fn still_locked(holder: &KeyValue) -> Failure {
+    let owner = if holder.value.is_empty() { String::new() } else { format!("{}, with ", quote_start(&holder.value)) };
+    Failure::still_locked(format!(
+        "the lock is still held by {owner}the key {} and the lease {:016x}",
+        go::quote(&holder.key),
+        holder.lease
+    ))
+}
+
 /// Waits for its turn in the queue for `name`, prints its key, and keeps that until a signal arrives.
 async fn hold(context: &Context, client: &Arc<Client>, session: &Session, name: &[u8], value: &[u8]) -> Result<()> {
     let mut interrupted = Box::pin(interrupted()?);
-    let entry = acquire(client, session, name, value, &mut interrupted).await?;
+    let entry = acquire(context, client, session, name, value, &mut interrupted).await?;
     let shown = async { context.printer.show(&client.range(read(&entry.key)).await?) };
     let deleted = async {
         shown.await?;
@@ -108,14 +142,7 @@ async fn campaign(context: &Context, name: &[u8], proposal: &[u8]) -> Result<()>
 async fn observe(context: &Context, name: &[u8]) -> Result<()> {
     let client = Arc::new(context.client()?);
     let (key, range_end) = (Bytes::from([name, b"/"].concat()), Bytes::from([name, b"0"].concat()));
-    let oldest = RangeRequest {
-        key: key.clone(),
-        range_end: range_end.clone(),
-        limit: 1,
-        sort_order: SortOrder::Ascend.into(),
-        sort_target: SortTarget::Create.into(),
-        ..Default::default()
-    };
+    let oldest = oldest(key.clone(), range_end.clone());
     let first = client.range(oldest.clone()).await?;
     let start_revision = first.header.as_ref().map_or(0, |h| h.revision) + 1;
     let (watcher, mut changes) = Watcher::start(client.clone());

@@ -6,8 +6,8 @@ use tonic::Code;
 use crate::client::Client;
 use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
-use crate::go;
 use crate::terminal::is_read_on;
+use crate::{go, id};
 
 /// The number of digits of most IDs. Such an argument is not looked up.
 const ID_DIGITS: usize = 16;
@@ -19,7 +19,9 @@ pub(super) async fn resolve(
     text: &str,
     invalid: fn(go::NumberError) -> Failure,
 ) -> Result<(Client, u64)> {
-    let number = go::parse_uint(text, 16).map_err(invalid);
+    let number = id::member(text)
+        .map_err(invalid)
+        .map_err(|failure| Failure { message: failure.message.map(|message| message + &id::advice(text)), ..failure });
     if context.program.tool != Tool::Quoratectl || text.is_empty() || text.len() == ID_DIGITS && number.is_ok() {
         let id = number?;
         return Ok((context.client()?, id));
@@ -41,7 +43,10 @@ pub(super) async fn resolve(
     };
     // Scripts keep etcdctl's message, which is about parsing a number.
     let number = number.map_err(|failure| match is_read_on(&std::io::stderr()) {
-        true => Failure { message: Some(format!("member not found: no member is named {text:?}")), ..failure },
+        true => Failure {
+            message: Some(format!("member not found: no member is named {text:?}{}", id::advice(text))),
+            ..failure
+        },
         false => failure,
     });
     Ok((client, choose(&members, text, number)?))
@@ -76,7 +81,7 @@ mod tests {
             name: name.to_owned(),
             ..Member::default()
         });
-        let id = |text| choose(&members, text, go::parse_uint(text, 16).map_err(Failure::bad_args));
+        let id = |text| choose(&members, text, id::member(text).map_err(Failure::bad_args));
         assert_eq!([id("e1"), id("e2"), id("a"), id("ff")], [Ok(0xe1), Ok(0xe1), Ok(10), Ok(0xff)]);
         assert!(id("twin").unwrap_err().message.unwrap().ends_with("one of the IDs 8, 9"));
         assert_eq!(id("nobody").unwrap_err().code, 128);

@@ -35,11 +35,12 @@ fn page() -> String {
 }
 
 fn entry(command: &Command) -> String {
-    let Command { name, usage, about, flags, example, .. } = command;
+    let Command { name, usage, about, flags, example, notes, .. } = command;
     let usage = format!("quoratectl {name} {usage}");
     let flags = if flags.is_empty() { String::new() } else { format!("\n{}", help_lines(*flags)) };
+    let notes = if notes.is_empty() { String::new() } else { format!("\n{notes}") };
     format!(
-        "\n### {name}\n\n{about}.\n\n```text\n{}\n{flags}```\n\nExample: `quoratectl {example}`\n",
+        "\n### {name}\n\n{about}.\n\n```text\n{}\n{flags}{notes}```\n\nExample: `quoratectl {example}`\n",
         usage.trim_end()
     )
 }
@@ -60,7 +61,7 @@ fn help_lists_every_flag_that_a_command_accepts() {
         for command in program.commands() {
             let text = help::text(&program, &Found::Command(command));
             let refers_to_options = text.contains(&format!("\"{} options\"", program.name));
-            for flag in command.flags.iter().chain(program.global_flags()) {
+            for flag in command.flags_in(program.tool).iter().chain(program.global_flags()) {
                 let is_listed = lists(&text, flag) || refers_to_options && program.global_flags().contains(flag);
                 assert!(is_listed, "{} {} --help omits --{}", program.name, command.name, flag.name);
             }

@@ -27,13 +27,15 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(kv::GET_COMMAND_FLAGS)
         .completes(&[Key, Key])
         .bytes_from(0),
-    command(Keys, "put", |c| kv::put(c).boxed())
+    command(Keys, "put", |c| put::put(c).boxed())
         .at_most(2)
         .destructive()
         .about("Writes a key, reading the value from stdin if it is omitted")
         .usage("[options] <key> <value>")
         .example("put app/color green")
-        .flags(kv::PUT_FLAGS)
+        .notes(put::NOTES)
+        .flags(put::FLAGS)
+        .etcdctl_flags(kv::PUT_FLAGS)
         .completes(&[Key])
         .bytes_from(0),
     command(Keys, "del", |c| kv::del(c).boxed())
@@ -42,7 +44,8 @@ pub(crate) static TABLE: &[Command] = &[
         .about("Deletes a key or a range of keys")
         .usage("[options] <key> [range_end]")
         .example("del --prefix app/")
-        .flags(kv::DEL_COMMAND_FLAGS)
+        .flags(kv::DEL_OWN_FLAGS)
+        .etcdctl_flags(kv::DEL_COMMAND_FLAGS)
         .completes(&[Key, Key])
         .bytes_from(0),
     command(Keys, "txn", |c| txn::txn(c).boxed())
@@ -50,6 +53,7 @@ pub(crate) static TABLE: &[Command] = &[
         .about("Runs a transaction read from stdin")
         .usage("[options]")
         .example("txn --interactive")
+        .notes(txn::NOTES)
         .flags(txn::FLAGS),
     command(Keys, "compaction", |c| maintenance::compaction(c).boxed())
         .destructive()
@@ -107,6 +111,16 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(watch::COMMAND_FLAGS)
         .completes(&[Key, Key, Exec])
         .bytes_from(0),
+    command(Keys, "edit", |c| edit::edit(c).boxed())
+        .destructive()
+        .about("Changes a key's value in your editor")
+        .usage("<key>")
+        .example("edit app/config.json")
+        .notes(edit::NOTES)
+        .completes(&[Key])
+        .formats(&[Json, Simple])
+        .bytes_from(0)
+        .of(OWN),
     command(Keys, "ls", |c| ls::ls(c).boxed())
         .about("Lists one level of keys below a prefix, with the number of keys in each")
         .usage("[prefix] [options]")
@@ -365,7 +379,8 @@ pub(crate) static TABLE: &[Command] = &[
         .about("Acquires a lock and holds it until interrupted, or while a command runs")
         .usage("<lockname> [exec-command arg1 arg2 ...]")
         .example("lock backup -- ./backup.sh")
-        .flags(lock::LOCK_FLAGS)
+        .flags(lock::LOCK_OWN_FLAGS)
+        .etcdctl_flags(lock::LOCK_FLAGS)
         .completes(&[Exec])
         .bytes_from(0),
     command(Concurrency, "elect", |c| lock::elect(c).boxed())

@@ -13,10 +13,36 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::print::write_stdout;
 use crate::script::{self, INPUT_MAX, Script};
-use crate::{confirm, go, terminal, words};
+use crate::{confirm, go, id, terminal, words};
 
 pub(super) const FLAGS: &[Flag] =
     &[Flag::bool("interactive", "prompt for each block of the transaction").or('i'), confirm::YES];
+
+pub(super) const NOTES: &str = r#"A script has three blocks: the comparisons, the requests to run if all of them hold, and the requests to
+run otherwise. An empty line ends each block, also an empty one:
+
+quoratectl txn <<'END'
+value("app/color") = "green"
+mod("app/size") = "41"
+
+put app/color red
+put app/size "very small"
+
+get app/ --prefix
+
+END
+
+A comparison is TARGET("key") OPERATOR "value", with the spaces and quotes. Its target is value, mod,
+create, version or lease, and its operator is =, !=, < or >. A missing key has create("key") = "0".
+The command prints SUCCESS or FAILURE, and exits with 0 in both cases.
+"#;
+
+/// The forms of the lines, which follow an error about a line.
+const COMPARISON_FORM: &str = r#"Write a comparison as TARGET("key") OPERATOR "value", with the spaces and quotes, such as mod("app/size") = "41".
+The target is value, mod, create, version or lease, and the operator is =, !=, < or >.
+An empty line ends the comparisons, even if there are none. See "txn --help" for an example."#;
+const REQUEST_FORM: &str = r#"Write a request as put KEY VALUE, get KEY or del KEY, such as put app/size "very small".
+Comparisons come before the first empty line. See "txn --help" for an example."#;
 
 /// The largest number of comparisons or requests in a block. A server accepts 128 by default.
 const BLOCK_LINES_MAX: usize = 100_000;
@@ -47,7 +73,7 @@ fn read_stdin(limit: usize, prompts: bool) -> Result<(TxnRequest, Vec<String>)> 
         // The first line is etcdctl's message.
         Some("EOF") if terminal::is_enabled() => Failure::invalid_input(
             "EOF\nThe script ended early. Each of its three blocks must end with an empty line, and each line with a \
-             line feed.",
+             line feed. See \"txn --help\" for an example.",
         ),
         _ => failure,
     })?;
@@ -64,16 +90,17 @@ fn read_stdin(limit: usize, prompts: bool) -> Result<(TxnRequest, Vec<String>)> 
 fn read(script: &mut Script<impl BufRead>, prompts: bool) -> Result<(TxnRequest, Vec<String>)> {
     let mut unnamed = Vec::new();
     let mut operation = |line: &[u8]| operation(line, &mut unnamed);
-    let compare = block(script, prompts.then_some("compares"), compare)?;
-    let success = block(script, prompts.then_some("success requests (get, put, del)"), &mut operation)?;
-    let failure = block(script, prompts.then_some("failure requests (get, put, del)"), &mut operation)?;
+    let compare = block(script, prompts.then_some("compares"), COMPARISON_FORM, compare)?;
+    let success = block(script, prompts.then_some("success requests (get, put, del)"), REQUEST_FORM, &mut operation)?;
+    let failure = block(script, prompts.then_some("failure requests (get, put, del)"), REQUEST_FORM, &mut operation)?;
     Ok((TxnRequest { compare, success, failure }, unnamed))
 }
 
-/// Parses lines up to the next empty line.
+/// Parses lines up to the next empty line. Under the name quoratectl, `form` follows the error about a line.
 fn block<T>(
     script: &mut Script<impl BufRead>,
     prompt: Option<&str>,
+    form: &str,
     mut parse: impl FnMut(&[u8]) -> Result<T>,
 ) -> Result<Vec<T>> {
     if let Some(prompt) = prompt {
@@ -92,7 +119,7 @@ fn block<T>(
                     "a block has more than the limit of {BLOCK_LINES_MAX} lines"
                 )));
             }
-            line => items.push(parse(line)?),
+            line => items.push(parse(line).map_err(|it| if terminal::is_enabled() { it.and(form) } else { it })?),
         }
     }
 }
@@ -117,16 +144,17 @@ fn compare(bytes: &[u8]) -> Result<Compare> {
             r#" (text follows the value: write one comparison per line, and \" for a quote)"#.into(),
         ));
     }
-    let number = |radix| {
-        go::parse_int(&String::from_utf8_lossy(&value), radix)
-            .map_err(|_| Failure::invalid_input(format!("invalid txn compare request: {line}")))
-    };
+    let digits = String::from_utf8_lossy(&value);
+    let invalid = |advice: &str| Failure::invalid_input(format!("invalid txn compare request: {line}{advice}"));
+    let number = || go::parse_int(&digits, 10).map_err(|_| invalid(""));
     let (target, union) = match target {
-        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
-        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
-        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
+        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
+        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
+        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(Bytes::from(value.clone()))),
-        "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
+        "lease" => {
+            (CompareTarget::Lease, TargetUnion::Lease(id::lease(&digits).map_err(|_| invalid(&id::advice(&digits)))?))
+        }
         _ => return Err(malformed(format!(" (unknown target {target})"))),
     };
     let result = match op {
@@ -179,7 +207,7 @@ fn operation(line: &[u8], unnamed: &mut Vec<String>) -> Result<RequestOp> {
     let args = |flags: &'static [Flag]| {
         Args::parse(flags, &words).map_err(|_| {
             let command = TABLE.iter().find(|other| other.name == command);
-            let usage = |it: &Command| help::usage(&Program::named(""), &format!("{} {}", it.name, it.usage), it.flags);
+            let usage = |it: &Command| help::usage(&Program::named(""), &format!("{} {}", it.name, it.usage), flags);
             eprintln!("{}", command.map(usage).unwrap_or_default());
             invalid()
         })

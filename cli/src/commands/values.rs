@@ -29,7 +29,7 @@ enum Scope {
 #[derive(Clone, Copy)]
 pub(super) struct Decoder {
     scope: Scope,
-    managed_fields: ManagedFields,
+    pub(super) managed_fields: ManagedFields,
 }
 
 impl Decoder {

@@ -1,11 +1,14 @@
 //! Output for `put`, `get`, `del` and `txn`.
 
 use quorate_api::etcdserverpb::response_op::Response;
-use quorate_api::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse};
+use quorate_api::etcdserverpb::{
+    DeleteRangeResponse, LeaseGrantResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse,
+};
 use quorate_api::mvccpb::KeyValue;
+use quorate_values::{ManagedFields, decode, is_binary_object};
 
 use crate::go;
-use crate::json::Object;
+use crate::json::{self, Object};
 use crate::print::{Show, Style, Text, encode, header_json};
 
 impl Text {
@@ -40,6 +43,10 @@ pub(crate) fn shown(bytes: &[u8], style: Style) -> Vec<u8> {
 }
 
 pub(crate) fn kv_json(kv: &KeyValue) -> String {
+    kv_object(kv).build()
+}
+
+fn kv_object(kv: &KeyValue) -> Object {
     Object::new()
         .bytes("key", &kv.key)
         .number("create_revision", kv.create_revision)
@@ -47,6 +54,19 @@ pub(crate) fn kv_json(kv: &KeyValue) -> String {
         .number("version", kv.version)
         .bytes("value", &kv.value)
         .number("lease", kv.lease)
+}
+
+fn put_object(response: &PutResponse) -> Object {
+    let object = Object::new().some("header", header_json(response.header.as_ref()));
+    object.some("prev_kv", response.prev_kv.as_ref().map(kv_json))
+}
+
+fn range_json(response: &RangeResponse, kv_json: impl Fn(&KeyValue) -> String) -> String {
+    Object::new()
+        .some("header", header_json(response.header.as_ref()))
+        .list("kvs", response.kvs.iter().map(kv_json))
+        .flag("more", response.more)
+        .number("count", response.count)
         .build()
 }
 
@@ -59,8 +79,7 @@ impl Show for PutResponse {
     }
 
     fn json(&self, _style: Style) -> Option<String> {
-        let object = Object::new().some("header", header_json(self.header.as_ref()));
-        Some(object.some("prev_kv", self.prev_kv.as_ref().map(kv_json)).build())
+        Some(put_object(self).build())
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -76,6 +95,60 @@ impl Show for PutResponse {
     }
 }
 
+/// The result of `put --ttl`.
+pub(crate) struct LeasedPut {
+    pub(crate) response: PutResponse,
+    pub(crate) lease: i64,
+    /// The granted TTL, in seconds.
+    pub(crate) ttl: i64,
+}
+
+/// The lease's ID is hexadecimal in every format, because that is what other commands take, and no JSON parser rounds it.
+impl Show for LeasedPut {
+    fn simple(&self, style: Style, out: &mut Text) {
+        LeaseGrantResponse { id: self.lease, ttl: self.ttl, ..Default::default() }.simple(style, out);
+        self.response.simple(style, out);
+    }
+
+    fn json(&self, _style: Style) -> Option<String> {
+        Some(put_object(&self.response).string("lease", &format!("{:016x}", self.lease)).raw("ttl", self.ttl).build())
+    }
+
+    fn fields(&self, style: Style, out: &mut Text) -> bool {
+        self.response.fields(style, out);
+        out.field("Lease", format!("\"{:016x}\"", self.lease));
+        out.field("TTL", self.ttl);
+        true
+    }
+
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        self.response.protobuf()
+    }
+}
+
+/// The result of `get --decode` for JSON, which has texts beside the base64.
+pub(crate) struct RangeWithText {
+    pub(crate) response: RangeResponse,
+    pub(crate) managed_fields: ManagedFields,
+}
+
+impl Show for RangeWithText {
+    fn simple(&self, style: Style, out: &mut Text) {
+        self.response.simple(style, out);
+    }
+
+    /// A field whose name ends with `_text` has the exact bytes, so a script can write it back.
+    fn json(&self, _style: Style) -> Option<String> {
+        Some(range_json(&self.response, |kv| {
+            let object = kv_object(kv).some("key_text", str::from_utf8(&kv.key).ok().map(json::string));
+            match str::from_utf8(&kv.value) {
+                Ok(text) if !is_binary_object(&kv.value) => object.raw("value_text", json::string(text)).build(),
+                _ => object.string("value_decoded", &decode(&kv.value, self.managed_fields).text).build(),
+            }
+        }))
+    }
+}
+
 impl Show for RangeResponse {
     fn simple(&self, style: Style, out: &mut Text) {
         for kv in &self.kvs {
@@ -84,14 +157,7 @@ impl Show for RangeResponse {
     }
 
     fn json(&self, _style: Style) -> Option<String> {
-        let object = Object::new().some("header", header_json(self.header.as_ref()));
-        Some(
-            object
-                .list("kvs", self.kvs.iter().map(kv_json))
-                .flag("more", self.more)
-                .number("count", self.count)
-                .build(),
-        )
+        Some(range_json(self, kv_json))
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
