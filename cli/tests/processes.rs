@@ -50,7 +50,7 @@ impl Cluster {
     fn start_as(test: &str, size: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let cluster = test_program::start_cluster(test, directory.path(), size).unwrap();
-        Self { endpoints: cluster.endpoints(), members: cluster.processes, _directory: directory }
+        Self { endpoints: cluster.endpoints(), members: cluster.into_processes(), _directory: directory }
     }
 }
 

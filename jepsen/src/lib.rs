@@ -6,7 +6,6 @@
 //! - [`history`] records the requests of clients, their responses, and the times of both.
 //! - [`witness`] checks linearizability by using the revisions in the responses.
 //! - [`watch`] checks that watchers received every event once and in order.
-//! - [`failover`] checks how quickly a cluster accepts writes again after a member is killed.
 //! - [`model`] is a sequential model of the store, which other tests also use.
 //! - [`auth`] is a reference monitor against which a store's authorization decisions are compared.
 //! - `wire` converts operations to and from protobuf messages. It needs the cargo feature `wire`.
@@ -48,7 +47,6 @@
 
 #[cfg(not(feature = "mutants"))]
 pub mod auth;
-pub mod failover;
 pub mod history;
 #[cfg(not(feature = "mutants"))]
 pub mod linearize;

@@ -282,8 +282,9 @@ async fn a_restarted_proxy_keeps_the_leader_and_a_killed_leader_is_replaced_with
     let timers = [("--election-timeout", "10000".to_owned()), ("--heartbeat-interval", "200".to_owned())];
     let mut nodes = process::cluster_of(folder.path(), 3, "http", &timers);
     let targets = [(); 3].map(|()| quorate_launcher::free_address().unwrap());
-    let relay =
-        |node: &Node, target| Relay::start(&format!("127.0.0.1:{}", node.peer_port), target, Duration::ZERO).unwrap();
+    let relay = |node: &Node, target| {
+        Relay::start(&format!("127.0.0.1:{}", node.peer_port), target, |_| Duration::ZERO).unwrap()
+    };
     let mut relays = Vec::new();
     for (node, target) in nodes.iter_mut().zip(&targets) {
         relays.push(Some(relay(node, target)));

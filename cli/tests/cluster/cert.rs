@@ -305,12 +305,12 @@ fn etcd_and_etcdctl_accept_the_files() {
     let mut cluster = Cluster::new(shell.0.path(), 2).unwrap();
     for number in 0..2 {
         let urls = cluster.arguments(number).into_iter().map(|flag| flag.replace("http://", "https://"));
-        let files = shell.member_flags(&cluster.members[number].name);
-        cluster.processes[number].start(programs::command(&etcd).args(urls).args(files)).unwrap();
+        let files = shell.member_flags(&cluster[number].member.name);
+        cluster[number].process.start(programs::command(&etcd).args(urls).args(files)).unwrap();
     }
     let flags = format!("--endpoints https://{} {AS_ROOT}", cluster.endpoints()[0]);
     let ctl = format!("{} {flags}", etcdctl.display());
-    cluster.processes[0].block_until_ready(TIMEOUT, |_| shell.run(&format!("{ctl} put a b"))).unwrap();
+    cluster[0].process.block_until_ready(TIMEOUT, |_| shell.run(&format!("{ctl} put a b"))).unwrap();
     shell.ok(&format!("{ctl} user add root --no-password; {ctl} auth enable"));
     shell.ok(&format!("quoratectl cert renew pki --ca --ca-days 5000 --days 3; {ctl} put a c"));
     shell.fails(&format!("{} get a", ctl.replace("clients/root", "clients/app")), "permission denied");

@@ -59,12 +59,12 @@ pub(super) fn on_etcd(scenario: fn(Shell), flags: &[&str]) {
     let mut command = programs::command(programs::etcd("etcd"));
     command.args(cluster.arguments(0)).arg("--bcrypt-cost=4").args(flags);
     let endpoint = cluster.endpoints().remove(0);
-    cluster.processes[0].start(&mut command).unwrap();
+    cluster[0].process.start(&mut command).unwrap();
     let serves = || match run(&endpoint, &["get", "key"]) {
         (Some(0), ..) => Ok(()),
         (_, _, error) => Err(error),
     };
-    cluster.processes[0].block_until_ready(Duration::from_secs(60), |_| serves()).unwrap();
+    cluster[0].process.block_until_ready(Duration::from_secs(60), |_| serves()).unwrap();
     scenario(Shell(&endpoint));
 }
 

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_launcher::{Cluster, free_address, initial_cluster, programs, test_program};
+use quorate_launcher::{Cluster, Server, free_address, initial_cluster, programs, test_program};
 
 use crate::processes::quoratectl;
 
@@ -26,7 +26,7 @@ impl Site {
 
     fn expand(&self, text: &str) -> String {
         let mut text = text.replace("$all", "$c0,$c1,$c2").replace("$free", &self.free);
-        for (n, member) in self.cluster.members.iter().enumerate() {
+        for (n, Server { member, .. }) in self.cluster.servers().enumerate() {
             text = text
                 .replace(&format!("$c{n}"), member.client_address())
                 .replace(&format!("$p{n}"), member.peer_address());
@@ -36,13 +36,13 @@ impl Site {
 
     /// Starts or restarts `members` with the flags of a cluster of the first `size` members, and with `flags`.
     pub(super) fn start(&mut self, members: &[usize], size: usize, flags: &str) -> &mut Self {
-        let listed = initial_cluster(&self.cluster.members[..size]);
+        let listed = initial_cluster(self.cluster.servers().take(size).map(|server| &server.member));
         for &n in members {
             let flags = format!("--initial-cluster={listed} --heartbeat-interval=50 --election-timeout=500 {flags}");
             let mut arguments = self.cluster.arguments(n);
             arguments.extend(self.expand(&flags.replace('#', &n.to_string())).split_whitespace().map(str::to_owned));
             self.kill(&[n]);
-            test_program::start_member("processes::member", &mut self.cluster.processes[n], &arguments).unwrap();
+            test_program::start_member("processes::member", &mut self.cluster[n].process, &arguments).unwrap();
         }
         self
     }
@@ -53,12 +53,12 @@ impl Site {
     }
 
     pub(super) fn kill(&mut self, members: &[usize]) -> &mut Self {
-        members.iter().for_each(|n| self.cluster.processes[*n].kill());
+        members.iter().for_each(|n| self.cluster[*n].process.kill());
         self
     }
 
     pub(super) fn pause(&mut self, members: &[usize]) -> &mut Self {
-        members.iter().for_each(|n| self.cluster.processes[*n].pause().unwrap());
+        members.iter().for_each(|n| self.cluster[*n].process.pause().unwrap());
         self
     }
 

@@ -26,7 +26,7 @@ use std::time::Instant;
 use clap::Args;
 use tokio::task::JoinSet;
 
-use self::cluster::Setup;
+use self::cluster::{Options, Setup};
 use self::generate::Generator;
 use self::op::Op;
 use self::report::Totals;
@@ -140,7 +140,7 @@ async fn script(setup: &Setup, seed: u64, ops: usize, totals: &mut Totals) -> an
     const ATTEMPTS: usize = 3;
     let mut failure = None;
     for _ in 0..ATTEMPTS {
-        let mut session = Session::start(setup).await?;
+        let mut session = Session::start(setup, Options::default()).await?;
         failure = attempt(&mut session, Generator::new(seed, setup.members), ops, totals).await;
         let has_new_term = session.has_new_term();
         if let Some(logs) = session.end() {

@@ -3,6 +3,8 @@
 pub(crate) mod chart;
 mod ticks;
 
+use html_escape::{encode_quoted_attribute, encode_text};
+
 /// An interval on a timeline, such as a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
@@ -24,7 +26,7 @@ pub(crate) enum Clock {
 }
 
 pub(crate) fn page(title: &str, body: &str) -> String {
-    let (title, style) = (escaped(title), include_str!("page.css"));
+    let (title, style) = (encode_text(title), include_str!("page.css"));
     format!(
         "<!doctype html>\n<html lang=en>\n<meta charset=utf-8>\n<title>{title}</title>\n<style>\n{style}</style>\n\
          <h1>{title}</h1>\n{body}</html>\n"
@@ -32,15 +34,15 @@ pub(crate) fn page(title: &str, body: &str) -> String {
 }
 
 pub(crate) fn heading(text: &str) -> String {
-    format!("<h2>{}</h2>\n", escaped(text))
+    format!("<h2>{}</h2>\n", encode_text(text))
 }
 
 pub(crate) fn good(text: &str) -> String {
-    format!("<p class=good>{}</p>\n", escaped(text))
+    format!("<p class=good>{}</p>\n", encode_text(text))
 }
 
 pub(crate) fn bad(text: &str) -> String {
-    format!("<pre class=bad>{}</pre>\n", escaped(text))
+    format!("<pre class=bad>{}</pre>\n", encode_text(text))
 }
 
 /// Draws one row for each span, with its text and a bar on a shared time axis.
@@ -52,7 +54,8 @@ pub(crate) fn timeline(spans: &[Span], clock: Clock) -> String {
     let last = spans.iter().map(|span| span.to.unwrap_or(span.from)).max().unwrap_or(0) + 1;
     let percent = |time: u64| time as f64 * 99.0 / (last - first) as f64;
     let row = |Span { from, to, text, is_offending }: &Span| {
-        let (left, width, text) = (percent(from - first), percent(to.unwrap_or(last) - from), escaped(text));
+        let (left, width, text) =
+            (percent(from - first), percent(to.unwrap_or(last) - from), encode_quoted_attribute(text));
         let class = [if to.is_none() { "open" } else { "" }, if *is_offending { "offending" } else { "" }].join(" ");
         format!(
             "<div><i class='{class}' style='margin-left:{left:.2}%;width:{width:.2}%'></i></div>\
@@ -78,11 +81,6 @@ fn axis(first: u64, last: u64, clock: Clock) -> String {
         "<div class=axis>{}</div><span>{name}</span>\n",
         ticks::between(from, to, step).map(tick).collect::<String>()
     )
-}
-
-/// Escapes text for HTML.
-pub(crate) fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('\'', "&#39;")
 }
 
 #[cfg(test)]

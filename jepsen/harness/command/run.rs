@@ -6,6 +6,7 @@ mod client;
 mod cluster;
 mod connection;
 mod disk;
+mod failover;
 mod gateway;
 mod measure;
 mod migration;
@@ -79,13 +80,13 @@ pub(crate) struct Flags {
     #[arg(long, conflicts_with = "nemesis")]
     calm: bool,
     /// Duration of the run, such as 30s, 5m or 4h
-    #[arg(long, default_value = "60s", value_parser = duration)]
+    #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
     time: Duration,
     /// How members are connected
     #[arg(long, value_enum, default_value = "proxies")]
     network: Kind,
     /// Time between two faults or steps of a migration, in which the clients can make progress
-    #[arg(long, default_value = "2s", value_parser = duration)]
+    #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     pause: Duration,
     /// Stop after this many faults, or when --time is over, whichever comes first
     #[arg(long, value_name = "N", conflicts_with = "calm")]
@@ -100,7 +101,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Fail if a member takes longer than this to serve again after a fault
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     recovery_max: Option<Duration>,
     /// Directory for the report, the history, the logs and the data. It must not exist
     #[arg(long, default_value = "jepsen-run")]
@@ -119,22 +120,6 @@ enum Via {
     GrpcProxy,
     /// JSON over HTTP, to the members. Every second stream uses WebSocket
     JsonGateway,
-}
-
-/// Parses a number of milliseconds, seconds, minutes or hours.
-fn duration(text: &str) -> anyhow::Result<Duration> {
-    const HINT: &str = "expected a duration such as 30s, 5m or 4h";
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let millis = match unit {
-        "ms" => 1,
-        "s" | "" => 1000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => anyhow::bail!(HINT),
-    };
-    let number = number.parse::<u64>().context(HINT)?;
-    Ok(Duration::from_millis(number.saturating_mul(millis)))
 }
 
 /// Runs the test and writes its report. Returns whether the test passed.

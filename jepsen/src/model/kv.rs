@@ -149,7 +149,7 @@ impl Kv {
     }
 
     /// Removes the keys of `lease`. Returns whether that created a revision.
-    pub fn delete_attached(&mut self, lease: LeaseId) -> bool {
+    pub(crate) fn delete_attached(&mut self, lease: LeaseId) -> bool {
         for key in self.attached.remove(&lease).unwrap_or_default() {
             self.delete_key(&key);
         }

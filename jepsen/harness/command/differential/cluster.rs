@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use quorate_api::etcdserverpb as pb;
-use quorate_launcher::relay::Relay;
-use quorate_launcher::{Member, Process, Signal, free_address};
+use quorate_launcher::{Process, Server, Signal, free_address};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
@@ -66,7 +65,6 @@ pub(crate) struct Options {
 #[derive(Debug)]
 pub(crate) struct Cluster {
     servers: quorate_launcher::Cluster,
-    relays: Vec<Relay>,
     /// A connection to each member.
     pub(crate) channels: Vec<Channel>,
     /// The connection of each caller with a certificate.
@@ -85,19 +83,15 @@ impl Cluster {
     ) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::new(setup)?;
         if options.has_relays {
-            for (member, (_, peer)) in cluster.servers.members.iter_mut().zip(&mut cluster.identities.hosts) {
-                *peer = free_address()?;
-                member.advertised_peer_url = format!("http://{peer}");
-            }
             cluster.restart_relays(setup.members)?;
+            cluster.identities = identities(&cluster.servers);
         }
         let mut flags = Vec::from_iter(options.flags.iter().map(ToString::to_string));
         if implementation == Implementation::Etcd && setup.etcd_minor()? <= 5 {
             flags.iter_mut().for_each(|flag| *flag = flag.replace("--watch-progress", "--experimental-watch-progress"));
         }
         if options.has_certificates {
-            let (tls_flags, channels) =
-                certificates::issue(cluster.dir.path(), &cluster.servers.members[0].client_url)?;
+            let (tls_flags, channels) = certificates::issue(cluster.dir.path(), &cluster.servers[0].member.client_url)?;
             flags.extend(tls_flags);
             cluster.certified = channels;
         }
@@ -114,10 +108,17 @@ impl Cluster {
     pub(crate) fn new(setup: &Setup) -> anyhow::Result<Cluster> {
         fs::create_dir_all(&setup.dir)?;
         let dir = tempfile::Builder::new().prefix("differential.").tempdir_in(&setup.dir)?;
-        let servers = quorate_launcher::Cluster::new(dir.path(), setup.members)?;
-        let hosts = |member: &Member| (member.client_address().to_owned(), member.peer_address().to_owned());
-        let identities = Identities::new(servers.members.iter().map(hosts).collect());
-        Ok(Cluster { servers, relays: Vec::new(), channels: Vec::new(), certified: BTreeMap::new(), identities, dir })
+        let mut servers = quorate_launcher::Cluster::new(dir.path(), setup.members)?;
+        servers.flags = quorate_launcher::arguments([
+            // The timeout is long enough that a busy machine causes no elections. It also determines the minimum TTL.
+            ("--heartbeat-interval", "200".to_owned()),
+            ("--election-timeout", "2000".to_owned()),
+            ("--bcrypt-cost", "4".to_owned()),
+            ("--max-request-bytes", REQUEST_BYTES_MAX.to_string()),
+            ("--log-level", "warn".to_owned()),
+        ]);
+        let identities = identities(&servers);
+        Ok(Cluster { servers, channels: Vec::new(), certified: BTreeMap::new(), identities, dir })
     }
 
     /// Starts the members on their current data directories. `more_flags` override the usual flags.
@@ -130,7 +131,7 @@ impl Cluster {
         self.channels.clear();
         for member in 0..setup.members {
             self.launch_member(member, setup, implementation, more_flags)?;
-            let endpoint = Endpoint::from_shared(self.servers.members[member].client_url.clone())?;
+            let endpoint = Endpoint::from_shared(self.servers[member].member.client_url.clone())?;
             self.channels.push(endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy());
         }
         Ok(())
@@ -148,30 +149,18 @@ impl Cluster {
             Implementation::Etcd => (&setup.etcd, Some("--unsafe-no-fsync=true")),
             Implementation::Quorate => (&setup.quorate, None),
         };
-        let shared = quorate_launcher::arguments([
-            // The timeout is long enough that a busy machine causes no elections. It also determines the minimum TTL.
-            ("--heartbeat-interval", "200".to_owned()),
-            ("--election-timeout", "2000".to_owned()),
-            ("--bcrypt-cost", "4".to_owned()),
-            ("--max-request-bytes", REQUEST_BYTES_MAX.to_string()),
-            ("--log-level", "warn".to_owned()),
-        ]);
-        let mut command = Command::new(binary);
-        command.args(self.servers.arguments(member)).args(&shared).args(fsync_flag).args(more_flags);
-        let process = &mut self.servers.processes[member];
+        let server = &mut self.servers[member];
+        server.flags = fsync_flag.map(str::to_owned).into_iter().chain(more_flags.iter().cloned()).collect();
         // Empty the log, because the previous start may have run the other implementation.
-        File::create(process.log_path())?;
-        process.start(&mut command)?;
+        File::create(self.servers.log_path(member))?;
+        self.servers.start(member, &mut Command::new(binary))?;
         Ok(())
     }
 
     /// Closes all peer connections. Afterwards, only the first `count` members can be dialled.
     pub(crate) fn restart_relays(&mut self, count: usize) -> anyhow::Result<()> {
-        self.relays.clear();
-        for (member, (_, advertised)) in self.servers.members.iter().zip(&self.identities.hosts).take(count) {
-            self.relays.push(Relay::start(advertised, member.peer_address(), Duration::ZERO)?);
-        }
-        Ok(())
+        self.servers.servers_mut().for_each(Server::stop_relay);
+        Ok(self.servers.servers_mut().take(count).try_for_each(|server| server.start_relay(|_| Duration::ZERO))?)
     }
 
     /// Waits until no watcher of `member` is catching up.
@@ -193,7 +182,7 @@ impl Cluster {
 
     /// Returns the process of `member`.
     pub(crate) fn process(&mut self, member: usize) -> &mut Process {
-        &mut self.servers.processes[member]
+        &mut self.servers[member].process
     }
 
     /// Sends `signal` to all members and waits until they have exited. Their data is kept.
@@ -207,7 +196,7 @@ impl Cluster {
         member: usize,
         work: impl FnOnce() -> std::io::Result<T>,
     ) -> anyhow::Result<T> {
-        let process = &self.servers.processes[member];
+        let process = &self.servers[member].process;
         process.pause()?;
         let done = work();
         process.signal(Signal::CONT)?;
@@ -216,12 +205,12 @@ impl Cluster {
 
     /// Returns the host and port at which `member` serves clients.
     pub(crate) fn client_address(&self, member: usize) -> &str {
-        self.servers.members[member].client_address()
+        self.servers[member].member.client_address()
     }
 
     /// Returns the data directory of `member`.
     pub(crate) fn data_dir(&self, member: usize) -> PathBuf {
-        self.servers.members[member].data_dir.clone()
+        self.servers[member].member.data_dir.clone()
     }
 
     /// Sends a request of a script to `member`, and returns the normalised answer.
@@ -282,7 +271,7 @@ impl Cluster {
             let answer = tokio::time::timeout(Duration::from_secs(5), read.send(channel, None)).await?;
             answer.map_err(|refusal| anyhow::anyhow!("{refusal:?}"))
         };
-        let ready = self.servers.processes[member].wait_until_ready(START_TIMEOUT, probe).await;
+        let ready = self.servers[member].process.wait_until_ready(START_TIMEOUT, probe).await;
         // The log file is deleted with the cluster, so the error includes its last lines.
         ready.map(drop).map_err(|error| anyhow::anyhow!("{error}\n{}", self.log(member)))
     }
@@ -321,13 +310,21 @@ impl Cluster {
 
     /// Returns the last lines of a member's log.
     pub(crate) fn log(&self, member: usize) -> String {
-        self.servers.processes[member].log_tail()
+        self.servers[member].process.log_tail()
     }
 
     /// Returns whether all members are still running.
     pub(crate) fn is_running(&mut self) -> bool {
         self.servers.is_running()
     }
+}
+
+/// Returns the identities of members whose IDs are not known yet.
+fn identities(servers: &quorate_launcher::Cluster) -> Identities {
+    let hosts = |Server { member, .. }: &Server| {
+        (member.client_address().to_owned(), member.advertised_peer_address().to_owned())
+    };
+    Identities::new(servers.servers().map(hosts).collect())
 }
 
 /// Whether a server has raised its storage version to its own. etcd 3.5 has no such version.

@@ -40,7 +40,7 @@ pub(crate) async fn check(setup: &Setup) -> anyhow::Result<bool> {
 async fn run_group(setup: &Setup, group: &Group) -> anyhow::Result<Option<BTreeSet<Goal>>> {
     let setup = Setup { members: group.members, ..setup.clone() };
     for attempt in 1..=group.attempts {
-        let mut session = Session::start_with(&setup, group.options).await?;
+        let mut session = Session::start(&setup, group.options).await?;
         let mut reached = BTreeSet::new();
         let run = async {
             for probe in &group.probes {

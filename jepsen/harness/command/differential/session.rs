@@ -71,13 +71,8 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const STRANDED_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Session {
-    /// Starts both clusters with the usual options.
-    pub(crate) async fn start(setup: &Setup) -> anyhow::Result<Session> {
-        Self::start_with(setup, Options::default()).await
-    }
-
     /// Starts both clusters.
-    pub(crate) async fn start_with(setup: &Setup, options: Options) -> anyhow::Result<Session> {
+    pub(crate) async fn start(setup: &Setup, options: Options) -> anyhow::Result<Session> {
         let minor = setup.etcd_minor()?;
         let start = |implementation| Cluster::start(setup, implementation, options);
         let (reference, ours) = tokio::join!(start(Implementation::Etcd), start(Implementation::Quorate));

@@ -1,6 +1,6 @@
 //! Shortens a failing script by removing the steps without which it still fails.
 
-use crate::differential::cluster::Setup;
+use crate::differential::cluster::{Options, Setup};
 use crate::differential::op::Op;
 use crate::differential::session::{Failure, Session};
 
@@ -47,7 +47,7 @@ pub(crate) async fn shrink<Step: Clone, Run: Future<Output = anyhow::Result<Opti
 
 /// Runs a v3 script up to the first difference.
 pub(crate) async fn rerun(setup: &Setup, script: Vec<Op>) -> anyhow::Result<Option<Failure>> {
-    let mut session = Session::start(setup).await?;
+    let mut session = Session::start(setup, Options::default()).await?;
     for (at, op) in script.iter().enumerate() {
         if let Err(difference) = session.step(op).await {
             return Ok(Some(Failure { script: script[..=at].to_vec(), difference }));

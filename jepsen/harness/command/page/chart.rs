@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{escaped, ticks};
+use html_escape::encode_text;
+
+use super::ticks;
 
 /// The size of a panel's plot area, in SVG units.
 const WIDTH: f64 = 920.0;
@@ -82,7 +84,7 @@ impl Chart {
         let mut legend = String::new();
         for (number, (name, values)) in curves.iter().enumerate() {
             body += &format!("<path class=c{number} d='{}'/>", self.path(values, &axis));
-            legend += &format!("<i class=c{number}></i> {} ", escaped(name));
+            legend += &format!("<i class=c{number}></i> {} ", encode_text(name));
         }
         let (rows, labels) = self.labels();
         format!("<p class=legend>{legend}</p>\n{}", self.panel(rows as f64 * ROW, HEIGHT, &(body + &labels)))
@@ -116,7 +118,7 @@ impl Chart {
         };
         let (recovery, fault) =
             (rectangle("recovery", band.to, band.recovered), rectangle("fault", band.from, band.to));
-        format!("<g><title>{}</title>{recovery}{fault}</g>", escaped(&band.text))
+        format!("<g><title>{}</title>{recovery}{fault}</g>", encode_text(&band.text))
     }
 
     /// Labels each band in the lowest row that has room. Returns the number of rows, and the labels. If the labels do
@@ -188,7 +190,7 @@ impl ValueAxis {
 
 /// Returns `content`, centred vertically on `y`. `anchor` is the part of it that is at `x`: `start`, `middle` or `end`.
 fn text(anchor: &str, x: f64, y: f64, content: &str) -> String {
-    format!("<text class={anchor} x={x:.1} y={y:.1}>{}</text>", escaped(content))
+    format!("<text class={anchor} x={x:.1} y={y:.1}>{}</text>", encode_text(content))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The cluster under test: its members and proxies, and the operations that faults perform on them.
 
+mod lost_disk;
 mod migration;
 
 use std::collections::BTreeMap;
@@ -12,11 +13,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use quorate_api::etcdserverpb as pb;
 use quorate_core::rng::Rng;
-use quorate_launcher::{ClusterState, Process, Signal};
+use quorate_launcher::{Port, Server, Signal};
 
 use crate::run::Via;
 use crate::run::auth::{self, Session};
-use crate::run::certificates::Authority;
+use crate::run::certificates::Certificates;
 use crate::run::client::Routes;
 use crate::run::connection::{Connection, Route};
 use crate::run::disk::Disk;
@@ -29,6 +30,8 @@ use crate::run::upgrade::Versions;
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the servers of a new cluster may take to start serving.
 const START_MAX: Duration = Duration::from_secs(60);
+/// How long a member may take to exit after SIGTERM.
+const EXIT_MAX: Duration = Duration::from_secs(30);
 /// How long a membership change is retried. etcd refuses changes for 5 s after a peer has connected.
 const CHANGE_MAX: Duration = Duration::from_secs(60);
 /// The number of gRPC proxies. With two, each one sees writes that did not pass through it.
@@ -56,15 +59,13 @@ pub(crate) struct Tools {
 /// The members of one cluster. Dropping it kills them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    dir: PathBuf,
+    servers: quorate_launcher::Cluster,
     members: BTreeMap<usize, Member>,
-    /// The next member's number. Numbers are never reused.
-    next: usize,
     pub(crate) network: Network,
     tools: Tools,
     /// The disk of each member, if disks can fail.
     disks: BTreeMap<usize, Disk>,
-    authority: Option<Authority>,
+    certificates: Option<Certificates>,
     /// The routes that clients choose from.
     pub(crate) routes: Routes,
     proxies: Vec<Proxy>,
@@ -72,32 +73,29 @@ pub(crate) struct Cluster {
     root: Option<Arc<Session>>,
 }
 
+/// The facts about a member that its [`Server`] does not have.
 #[derive(Debug)]
 struct Member {
-    process: Process,
     program: PathBuf,
-    /// More flags for this member's program.
-    flags: Vec<String>,
-    config: quorate_launcher::Member,
     route: Route,
     /// The time until which the running process may exit because of an earlier fault.
     may_exit_until: Option<Instant>,
-    /// The value of `--initial-cluster`, which differs between the first members and later ones.
-    initial_cluster: String,
-    initial_state: ClusterState,
 }
 
 impl Cluster {
     /// Starts `count` members with their data and logs in `dir`, and waits until they serve. Members and proxies
     /// take their programs from `programs` in turn.
     pub(crate) async fn start(programs: &[PathBuf], count: usize, dir: &Path, tools: Tools) -> anyhow::Result<Cluster> {
-        fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+        let mut servers = quorate_launcher::Cluster::new(dir, 0)?;
+        servers.flags.push("--log-level=info".to_owned());
+        // Every client logs in again after a restart, and the default cost would take most of the CPU time.
+        servers.flags.extend(tools.auth.then(|| "--bcrypt-cost=4".to_owned()));
+        servers.flags.extend_from_slice(&tools.server_flags);
         let mut cluster = Cluster {
-            dir: dir.to_owned(),
+            servers,
             members: BTreeMap::new(),
-            next: 0,
             network: Network::new(tools.network)?,
-            authority: tools.certificates.then(|| Authority::new(dir)).transpose()?,
+            certificates: tools.certificates.then(|| Certificates::new(dir)).transpose()?,
             tools,
             disks: BTreeMap::new(),
             routes: Routes::default(),
@@ -107,11 +105,7 @@ impl Cluster {
         for program in programs.iter().cycle().take(count) {
             cluster.prepare(program.clone()).await?;
         }
-        let initial_cluster = cluster.initial_cluster();
-        for number in 0..count {
-            cluster.member(number).initial_cluster.clone_from(&initial_cluster);
-            cluster.spawn(number)?;
-        }
+        (0..count).try_for_each(|number| cluster.spawn(number))?;
         for number in 0..count {
             cluster.wait_until_serving(number, START_MAX).await?;
         }
@@ -141,9 +135,8 @@ impl Cluster {
 
     /// Allocates the addresses, disk and certificate of a new member, and returns its number.
     async fn prepare(&mut self, program: PathBuf) -> anyhow::Result<usize> {
-        let number = self.next;
-        self.next += 1;
-        let addresses = self.network.add(number).await?;
+        let addresses = self.network.add(self.servers.next_number()).await?;
+        let number = self.servers.add(&addresses.client, &addresses.peer);
         let route = Route::grpc(&addresses.client)?;
         let for_clients = match self.tools.via {
             Via::Members => Some(route.clone()),
@@ -151,45 +144,28 @@ impl Cluster {
             Via::GrpcProxy => None,
         };
         self.routes.lock().expect("no holder panics").extend(for_clients.map(|route| (format!("m{number}"), route)));
+        let root = self.disk_root(number);
         if self.tools.disks {
-            self.disks.insert(number, Disk::mount(&self.dir.join(format!("m{number}")))?);
+            self.disks.insert(number, Disk::mount(&root)?);
         }
-        if let Some(authority) = &mut self.authority {
-            authority.issue(number, &addresses.peer)?;
+        let server = &mut self.servers[number];
+        // The data directory is below the root of the disk, because the server may create or replace it.
+        server.member.data_dir = root.join("data");
+        server.member.advertised_peer_url = format!("http://{}", addresses.advertised);
+        if let Some(certificates) = &mut self.certificates {
+            server.require_tls(Port::Peer, &certificates.issue(&server.member)?.identity);
         }
-        let config = quorate_launcher::Member {
-            name: format!("m{number}"),
-            data_dir: self.data_dir(number),
-            client_url: format!("http://{}", addresses.client),
-            peer_url: self.peer_url(&addresses.peer),
-            advertised_peer_url: self.peer_url(&addresses.advertised),
-        };
-        let process = Process::new(&config.name, self.dir.join(format!("m{number}.log")));
-        let member = Member {
-            process,
-            program,
-            flags: Vec::new(),
-            config,
-            route,
-            may_exit_until: None,
-            initial_cluster: String::new(),
-            initial_state: ClusterState::New,
-        };
-        self.members.insert(number, member);
+        self.members.insert(number, Member { program, route, may_exit_until: None });
         Ok(number)
     }
 
-    fn peer_url(&self, address: &str) -> String {
-        format!("{}://{address}", if self.authority.is_some() { "https" } else { "http" })
+    fn disk_root(&self, number: usize) -> PathBuf {
+        self.servers.dir().join(format!("m{number}"))
     }
 
-    /// Returns a member's data directory. It is below the root of the disk, because the server may create or replace it.
-    pub(crate) fn data_dir(&self, number: usize) -> PathBuf {
-        self.dir.join(format!("m{number}/data"))
-    }
-
-    fn initial_cluster(&self) -> String {
-        quorate_launcher::initial_cluster(self.members.values().map(|member| &member.config))
+    /// Returns a member's data directory.
+    pub(crate) fn data_dir(&self, number: usize) -> &Path {
+        &self.servers[number].member.data_dir
     }
 
     fn member(&mut self, number: usize) -> &mut Member {
@@ -198,7 +174,7 @@ impl Cluster {
 
     /// Returns the numbers of all members.
     pub(crate) fn numbers(&self) -> Vec<usize> {
-        self.members.keys().copied().collect()
+        self.servers.numbers()
     }
 
     /// Returns a direct gRPC connection to a member, as root if authentication is enabled.
@@ -218,15 +194,7 @@ impl Cluster {
 
     /// Starts a member that is down.
     pub(crate) fn spawn(&mut self, number: usize) -> anyhow::Result<()> {
-        let member = &self.members[&number];
-        let mut flags = member.config.flags(&member.initial_cluster, member.initial_state);
-        flags.extend([("--initial-cluster-token", self.dir.display().to_string()), ("--log-level", "info".to_owned())]);
-        let mut command = self.network.command(number, &member.program);
-        command.args(quorate_launcher::arguments(flags));
-        command.args(self.authority.iter().flat_map(|authority| authority.flags(number)));
-        // Every client logs in again after a restart, and the default cost would take most of the CPU time.
-        command.args(self.tools.auth.then_some("--bcrypt-cost=4")).args(&self.tools.server_flags);
-        command.args(&member.flags);
+        let mut command = self.network.command(number, &self.members[&number].program);
         if let Some(library) = &self.tools.faketime {
             // The monotonic clock is not skewed, because a real one never jumps.
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.clock_file(number));
@@ -234,7 +202,7 @@ impl Cluster {
             self.set_clock(number, "+0")?;
         }
         // Ctrl-C must not reach the member. Otherwise its exit would be reported as a failure.
-        let pid = self.member(number).process.start(command.process_group(0))?;
+        let pid = self.servers.start(number, command.process_group(0))?;
         self.member(number).may_exit_until = None;
         self.network.started(number, pid);
         Ok(())
@@ -247,7 +215,7 @@ impl Cluster {
 
     /// Restarts a member if it has exited by itself, which is a valid reaction to some faults.
     pub(crate) fn restart_if_ended(&mut self, number: usize) -> anyhow::Result<()> {
-        if self.member(number).process.check_running().is_err() {
+        if self.servers[number].process.check_running().is_err() {
             self.kill(number);
             self.spawn(number)?;
         }
@@ -261,10 +229,10 @@ impl Cluster {
 
     /// Gives a member a new certificate, and waits until the member presents it.
     pub(crate) async fn renew_certificate(&mut self, number: usize, limit: Duration) -> anyhow::Result<()> {
-        let authority = self.authority.as_mut().context("the cluster was started without TLS")?;
-        let (address, began) = (self.members[&number].config.peer_address(), Instant::now());
-        let name = authority.issue(number, address)?;
-        while let Err(error) = tokio::task::block_in_place(|| authority.verify(address, &name)) {
+        let certificates = self.certificates.as_mut().context("the cluster was started without TLS")?;
+        let (member, began) = (&self.servers[number].member, Instant::now());
+        let certificate = certificates.issue(member)?;
+        while let Err(error) = tokio::task::block_in_place(|| certificate.verify(member.peer_address())) {
             anyhow::ensure!(began.elapsed() < limit, "m{number} does not use its new certificate: {error:#}");
             tokio::time::sleep(CALL_TIMEOUT).await;
         }
@@ -272,7 +240,7 @@ impl Cluster {
     }
 
     fn clock_file(&self, number: usize) -> PathBuf {
-        self.dir.join(format!("m{number}.clock"))
+        self.servers.dir().join(format!("m{number}.clock"))
     }
 
     /// Changes a member's wall clock within a second. `change` has the syntax of faketime(1), such as `+30` or `+0 x1.5`.
@@ -282,39 +250,41 @@ impl Cluster {
 
     /// Kills a member with SIGKILL, unless it has exited, and cleans up after its process.
     pub(crate) fn kill(&mut self, number: usize) {
-        let process = &mut self.member(number).process;
-        let Some(pid) = process.pid() else { return };
+        let process = &mut self.servers[number].process;
+        let pid = process.pid();
         process.kill();
-        if self.tools.faketime.is_some() {
-            // libfaketime leaves its shared memory behind.
-            for name in ["faketime_shm", "sem.faketime_sem"] {
-                let _ = fs::remove_file(format!("/dev/shm/{name}_{pid}"));
-            }
-        }
+        self.clean_up(pid);
     }
 
-    /// Sends SIGTERM to a member and waits until it has exited.
+    /// Sends SIGTERM to a member, unless it is down, and waits until it has exited.
     pub(crate) async fn terminate(&mut self, number: usize) -> anyhow::Result<()> {
-        self.signal(number, Signal::TERM);
-        let began = Instant::now();
-        while self.member(number).process.is_running() {
-            anyhow::ensure!(began.elapsed() < Duration::from_secs(30), "m{number} is still running 30 s after SIGTERM");
-            tokio::time::sleep(Duration::from_millis(10)).await;
+        let process = &mut self.servers[number].process;
+        let pid = process.pid();
+        if pid.is_some() {
+            process.shut_down(EXIT_MAX).await?;
         }
-        self.kill(number);
+        self.clean_up(pid);
         Ok(())
+    }
+
+    /// Removes the shared memory that libfaketime leaves behind when a process exits.
+    fn clean_up(&self, pid: Option<u32>) {
+        let (Some(pid), Some(_)) = (pid, &self.tools.faketime) else { return };
+        for name in ["faketime_shm", "sem.faketime_sem"] {
+            let _ = fs::remove_file(format!("/dev/shm/{name}_{pid}"));
+        }
     }
 
     /// Sends a signal to a member, unless it is down.
     pub(crate) fn signal(&self, number: usize, signal: Signal) {
-        let _ = self.members[&number].process.signal(signal);
+        let _ = self.servers[number].process.signal(signal);
     }
 
     /// Fails if a member or a proxy has exited by itself, unless [`Cluster::allow_exit`] permits that.
     pub(crate) fn check_running(&mut self) -> anyhow::Result<()> {
         for number in self.numbers() {
             let Some(until) = self.members[&number].may_exit_until else { continue };
-            match self.member(number).process.check_running() {
+            match self.servers[number].process.check_running() {
                 // A panic or a signal ends the member in another way.
                 Err(quorate_launcher::Error::Exited { status, .. }) if status.code() == Some(1) => {
                     self.restart_if_ended(number)?;
@@ -323,21 +293,17 @@ impl Cluster {
                 _ => {}
             }
         }
-        let proxies = self.proxies.iter_mut().map(|proxy| &mut proxy.process);
-        let members = self.members.values_mut().map(|member| &mut member.process);
-        Ok(proxies.chain(members).try_for_each(Process::check_running)?)
+        self.proxies.iter_mut().try_for_each(|proxy| proxy.process.check_running())?;
+        Ok(self.servers.check_running()?)
     }
 
     /// Adds the last log lines of each member that has exited to `error`, which may only mention a broken connection.
     pub(crate) fn explain(&mut self, mut error: anyhow::Error) -> anyhow::Error {
-        const LINES: usize = 5;
         // A process closes its connections shortly before its exit can be seen.
         std::thread::sleep(Duration::from_millis(200));
-        for member in self.members.values_mut() {
-            if let Err(quorate_launcher::Error::Exited { name, status, log }) = member.process.check_running() {
-                let log = fs::read_to_string(log).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                let last = lines[lines.len().saturating_sub(LINES)..].join("\n");
+        for Server { process, .. } in self.servers.servers_mut() {
+            if let Err(quorate_launcher::Error::Exited { name, status, .. }) = process.check_running() {
+                let last = process.log_tail();
                 error = anyhow::anyhow!("{error:#}\n{name} has exited with {status}. Its log ends with:\n{last}");
             }
         }
@@ -396,7 +362,7 @@ impl Cluster {
     }
 
     fn endpoints(&self) -> String {
-        self.members.values().map(|member| member.config.client_address()).collect::<Vec<_>>().join(",")
+        self.servers.endpoints().join(",")
     }
 
     /// Returns the leader, according to the members that answer.
@@ -430,12 +396,11 @@ impl Cluster {
     async fn join(&mut self, number: usize, is_learner: bool) -> anyhow::Result<()> {
         let old = self.others(number);
         let request = pb::MemberAddRequest {
-            peer_ur_ls: vec![self.members[&number].config.advertised_peer_url.clone()],
+            peer_ur_ls: vec![self.servers[number].member.advertised_peer_url.clone()],
             is_learner,
         };
         self.change(&old, "/etcdserverpb.Cluster/MemberAdd", &request).await?;
-        self.member(number).initial_cluster = self.initial_cluster();
-        self.member(number).initial_state = ClusterState::Existing;
+        self.set_joining(number);
         // The new member may fetch the member list from any of the old members.
         for other in old {
             self.wait_until_serving(other, Duration::from_secs(60)).await?;
@@ -460,9 +425,10 @@ impl Cluster {
         self.remove_route(number);
         self.change(&self.others(number), "/etcdserverpb.Cluster/MemberRemove", &request).await?;
         self.kill(number);
+        self.servers.remove(number);
         self.members.remove(&number);
         self.disks.remove(&number);
-        fs::remove_dir_all(self.dir.join(format!("m{number}")))?;
+        fs::remove_dir_all(self.disk_root(number))?;
         Ok(())
     }
 

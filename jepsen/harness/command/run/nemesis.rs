@@ -337,7 +337,7 @@ async fn wait_for_failover(cluster: &mut Cluster, victim: usize) -> anyhow::Resu
 async fn rot(cluster: &mut Cluster, victim: usize, rng: &mut Rng) -> anyhow::Result<String> {
     let (id, program) = (cluster.id(victim).await?, cluster.program(victim));
     cluster.terminate(victim).await?;
-    let file = tokio::task::block_in_place(|| rot::flip_bit(&cluster.data_dir(victim), rng))?;
+    let file = tokio::task::block_in_place(|| rot::flip_bit(cluster.data_dir(victim), rng))?;
     cluster.spawn(victim)?;
     for _ in 0..5 {
         cluster.restart_if_ended(victim)?;

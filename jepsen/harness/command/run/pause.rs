@@ -16,15 +16,15 @@ use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_api::etcdserverpb as pb;
 use quorate_core::rng::Rng;
-use quorate_launcher::{Cluster, Signal};
+use quorate_launcher::{Cluster, Server};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::load::{Load, Statistics};
 use crate::run::cluster::probe;
 use crate::run::connection::{Connection, Route};
+use crate::run::interrupted;
 use crate::run::migration_report::MigrationReport;
-use crate::run::{duration, interrupted};
 
 const MEMBERS: usize = 3;
 /// Each txn of the fill writes one megabyte.
@@ -49,10 +49,10 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
     /// Time between two steps
-    #[arg(long, default_value = "5s", value_parser = duration)]
+    #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
     interval: Duration,
     /// Fail if writes pause for this long during the migration
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
     pause_max: Duration,
     /// Directory for the logs and the data. It must not exist. The data is deleted at the end
     #[arg(long, default_value = "jepsen-pause")]
@@ -84,7 +84,10 @@ struct Measurement<'a> {
 /// Runs the measurement and prints its results. Returns whether the pause of the migration was short enough.
 pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     ensure!(!flags.dir.exists(), "{} exists: remove it or choose another --dir", flags.dir.display());
-    let (interrupted, cluster) = (interrupted()?, Cluster::new(&flags.dir, MEMBERS)?);
+    let (interrupted, mut cluster) = (interrupted()?, Cluster::new(&flags.dir, MEMBERS)?);
+    // The snapshot count is the default since etcd 3.6. With 3.5's, every restart would read the whole fill again.
+    cluster.flags = ["--quota-backend-bytes=8589934592", "--snapshot-count=10000"].map(str::to_owned).into();
+    cluster.flags.extend_from_slice(&flags.server_flags);
     let connect = |address: &String| Ok(Connection { route: Route::grpc(address)?, session: None });
     let members = cluster.endpoints().iter().map(connect).collect::<anyhow::Result<_>>()?;
     let mut measurement = Measurement { flags, cluster, members, periods: Vec::new() };
@@ -92,12 +95,10 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
         result = measurement.run() => result,
         () = interrupted => Err(anyhow::anyhow!("interrupted")),
     };
-    let Cluster { members, processes, .. } = &mut measurement.cluster;
-    for (member, process) in members.iter().zip(processes) {
-        process.kill();
-        let _ = std::fs::remove_dir_all(&member.data_dir); // The member may never have started.
-    }
-    result
+    let wiped = measurement.cluster.servers_mut().try_for_each(Server::wipe);
+    let is_short = result?;
+    wiped?;
+    Ok(is_short)
 }
 
 impl Measurement<'_> {
@@ -134,17 +135,12 @@ impl Measurement<'_> {
     }
 
     fn start(&mut self, number: usize, program: &Path) -> anyhow::Result<()> {
-        let mut command = Command::new(program);
-        // The snapshot count is the default since etcd 3.6. With 3.5's, every restart would read the whole fill again.
-        command
-            .args(self.cluster.arguments(number))
-            .args(["--quota-backend-bytes=8589934592", "--snapshot-count=10000"]);
-        self.cluster.processes[number].start(command.args(&self.flags.server_flags).process_group(0))?;
+        self.cluster.start(number, Command::new(program).process_group(0))?;
         Ok(())
     }
 
     async fn wait_until_serving(&mut self, number: usize) -> anyhow::Result<()> {
-        self.cluster.processes[number].wait_until_ready(WAIT_MAX, || probe(&self.members[number])).await?;
+        self.cluster[number].process.wait_until_ready(WAIT_MAX, || probe(&self.members[number])).await?;
         Ok(())
     }
 
@@ -210,10 +206,9 @@ impl Measurement<'_> {
     }
 
     async fn stop(&mut self, number: usize) -> anyhow::Result<()> {
-        let process = &mut self.cluster.processes[number];
+        let process = &mut self.cluster[number].process;
         process.check_running()?;
-        process.signal(Signal::TERM)?;
-        tokio::task::block_in_place(|| process.wait_timeout(WAIT_MAX))?;
+        process.shut_down(WAIT_MAX).await?;
         Ok(())
     }
 
@@ -221,7 +216,7 @@ impl Measurement<'_> {
     async fn wait_for_comparison(&self, number: usize) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
-            let report = MigrationReport::of(self.cluster.members[number].client_address()).await?;
+            let report = MigrationReport::of(self.cluster[number].member.client_address()).await?;
             report.check().with_context(|| format!("m{number}"))?;
             if report.is_equal() || report.is_switched() {
                 return Ok(());

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use quorate_jepsen::failover::Failovers;
+use html_escape::encode_text;
 
 use crate::page::chart::{Band, Chart, Scale};
-use crate::page::{self, Clock, escaped};
+use crate::page::{self, Clock};
+use crate::run::failover::Failovers;
 use crate::run::measure::{Measurements, Second};
 use crate::run::nemesis::Episode;
 use crate::run::recorder::Judgement;
@@ -71,15 +72,15 @@ impl Report {
         let slow =
             self.episodes.iter().filter(|episode| self.is_too_slow(episode)).map(|episode| format!("SLOW: {episode}"));
         let slow_failovers = self.failovers().filter(|failovers| !failovers.are_within_bound());
-        let slow_failovers = slow_failovers.map(|failovers| format!("SLOW: kill9: {failovers}"));
+        let slow_failovers = slow_failovers.map(|failovers| format!("SLOW: failovers: {failovers}"));
         anomaly.into_iter().chain(trouble).chain(slow).chain(slow_failovers).collect()
     }
 
     /// Returns the report as a self-contained HTML page.
     pub(crate) fn page(&self) -> String {
         let findings = self.findings();
-        let mut body = format!("<p>{}</p>\n", escaped(&self.summary()));
-        body.extend(self.notes.iter().map(|note| format!("<p>{}</p>\n", escaped(note))));
+        let mut body = format!("<p>{}</p>\n", encode_text(&self.summary()));
+        body.extend(self.notes.iter().map(|note| format!("<p>{}</p>\n", encode_text(note))));
         body.extend(findings.is_empty().then(|| page::good("No anomaly.")));
         body.extend(findings.iter().map(|text| page::bad(text)));
         let anomaly = self.judgement.anomaly.as_ref();
@@ -99,7 +100,7 @@ impl Report {
         body += &(page::heading("Latency in ms") + &chart.plot(&latencies, Scale::Logarithmic));
         if !self.episodes.is_empty() {
             let lines: String = self.episodes.iter().map(|episode| format!("{episode}\n")).collect();
-            body += &format!("{}<pre>{}</pre>\n", page::heading("List of faults"), escaped(&lines));
+            body += &format!("{}<pre>{}</pre>\n", page::heading("List of faults"), encode_text(&lines));
         }
         page::page(&self.title, &body)
     }
@@ -130,7 +131,7 @@ impl fmt::Display for Report {
             )?;
         }
         if let Some(failovers) = self.failovers() {
-            writeln!(f, "kill9: {failovers}")?;
+            writeln!(f, "failovers: {failovers}")?;
         }
         for finding in self.findings() {
             writeln!(f, "{finding}")?;

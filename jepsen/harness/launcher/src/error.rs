@@ -18,6 +18,12 @@ pub enum Error {
     /// A file or a directory could not be created.
     #[error("cannot create {}: {error}", path.display())]
     Create { path: PathBuf, error: io::Error },
+    /// A data directory could not be deleted.
+    #[error("cannot delete {}: {error}", path.display())]
+    Delete { path: PathBuf, error: io::Error },
+    /// A relay could not bind its address.
+    #[error("cannot listen on {address}: {error}")]
+    Listen { address: String, error: io::Error },
     /// The program could not be executed.
     #[error("cannot start {}: {error}", program.display())]
     Start { program: PathBuf, error: io::Error },
@@ -33,9 +39,9 @@ pub enum Error {
     /// A process did not become ready, or did not exit, in time.
     #[error("timed out after {timeout:?} waiting for {name} ({reason}): see {}", log.display())]
     Timeout { name: String, timeout: Duration, reason: String, log: PathBuf },
-    /// `ci/lib/etcd.sh` failed.
-    #[error("cannot build {program} 3.7:\n{stderr}")]
-    BuildEtcd { program: String, stderr: String },
+    /// A key or a certificate could not be generated.
+    #[error("cannot generate a certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
 }
 
 /// Prints the message, because tests report errors with `unwrap`.

@@ -5,29 +5,33 @@
 //! - [`free_port`] reserves a loopback port.
 //! - [`Member`] builds the command line of a member.
 //! - [`Process`] starts a server, waits for it, signals it, reads its log, and kills it when dropped.
-//! - [`Cluster`] combines these for a cluster whose membership does not change.
-//! - [`etcd`] finds or builds a real etcd to compare with. Our own tests use `programs`, which builds nothing.
+//! - [`Cluster`] combines these for the [`Server`]s of one cluster.
+//! - [`Authority`] issues certificates.
+//! - [`programs`] finds a real etcd to compare with.
 //! - [`test_program`] runs members inside copies of the current test program.
 
+mod authority;
 mod cluster;
 mod error;
-pub mod etcd;
 mod http;
 mod member;
 mod ports;
 mod process;
 pub mod programs;
 pub mod relay;
+mod server;
 pub mod sockets;
 pub mod test_program;
 mod usage;
 
 pub use rustix::process::Signal;
 
+pub use self::authority::{Authority, Identity, Port};
 pub use self::cluster::Cluster;
 pub use self::error::{Error, Result};
 pub use self::http::http_get;
 pub use self::member::{ClusterState, Flag, Member, arguments, initial_cluster};
 pub use self::ports::{free_address, free_port};
 pub use self::process::Process;
-pub use self::usage::{Memory, cpu_time, memory};
+pub use self::server::Server;
+pub use self::usage::{Memory, cpu_time, memory, reset_peak_memory};

@@ -46,6 +46,11 @@ impl Member {
         address(&self.peer_url)
     }
 
+    /// Returns the `host:port` that peers connect to.
+    pub fn advertised_peer_address(&self) -> &str {
+        address(&self.advertised_peer_url)
+    }
+
     /// Returns the flags that every member needs. Callers append their own, and the last flag of a name wins.
     pub fn flags(&self, initial_cluster: &str, state: ClusterState) -> Vec<Flag> {
         let state = match state {

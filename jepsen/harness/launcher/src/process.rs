@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -94,6 +94,19 @@ impl Process {
         self.wait()
     }
 
+    /// Sends SIGTERM unless the process has exited already, and waits for at most `timeout` without blocking the thread.
+    pub async fn shut_down(&mut self, timeout: Duration) -> Result<ExitStatus> {
+        let began = Instant::now();
+        if self.is_running() {
+            self.signal(Signal::TERM)?;
+        }
+        while self.is_running() {
+            self.check_timeout(began, timeout, "it has not exited after SIGTERM")?;
+            tokio::time::sleep(POLL_INTERVAL / 2).await;
+        }
+        self.wait()
+    }
+
     /// Waits for a process that has been told to stop, and kills it after a minute. etcd sometimes hangs after SIGTERM.
     pub fn wait_or_kill(&mut self) {
         if self.wait_timeout(Duration::from_secs(60)).is_err() {
@@ -166,11 +179,6 @@ impl Process {
         Ok(())
     }
 
-    /// Returns the path of the log file.
-    pub fn log_path(&self) -> &Path {
-        &self.log
-    }
-
     /// Returns the output of all starts so far.
     pub fn log(&self) -> String {
         fs::read(&self.log).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
@@ -212,6 +220,7 @@ impl Drop for Process {
 #[cfg(test)]
 mod tests {
     use std::os::unix::process::ExitStatusExt as _;
+    use std::path::Path;
 
     use super::*;
 
@@ -246,6 +255,17 @@ mod tests {
         assert_eq!(process.terminate().unwrap().signal(), Some(Signal::TERM.as_raw()));
         assert!(!process.is_running());
         process.check_running().unwrap();
+    }
+
+    #[tokio::test]
+    async fn shutting_down_returns_the_status_or_times_out() {
+        let status = shell("exec sleep 60").shut_down(Duration::from_secs(60)).await.unwrap();
+        assert_eq!(status.signal(), Some(Signal::TERM.as_raw()));
+
+        let mut paused = shell("exec sleep 60");
+        paused.pause().unwrap();
+        let error = paused.shut_down(Duration::ZERO).await;
+        assert!(matches!(error, Err(Error::Timeout { .. })), "{error:?}");
     }
 
     #[test]

@@ -20,8 +20,7 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
 
 /// Returns the path of `etcd`, `etcdctl` or `etcdutl` in the directory that `QUORATE_ETCD` names. It may have any version.
 pub fn etcd(program: &str) -> PathBuf {
-    crate::etcd::configured(program)
-        .unwrap_or_else(|| panic!("this test needs {program}: set QUORATE_ETCD=$(ci/lib/etcd.sh)"))
+    configured(program).unwrap_or_else(|| panic!("this test needs {program}: set QUORATE_ETCD=$(ci/lib/etcd.sh)"))
 }
 
 /// Returns the path of `etcd`, `etcdctl` or `etcdutl` of one minor version, such as `3.7`.
@@ -34,9 +33,15 @@ pub fn etcd_release(version: &str, program: &str) -> PathBuf {
         String::from_utf8_lossy(&output).to_lowercase().starts_with(&format!("{program} version: {version}."))
     };
     let listed = env::var_os("QUORATE_ETCD_VERSIONS").map(|all| Path::new(&all).join(version).join(program));
-    listed.into_iter().chain(crate::etcd::configured(program)).find(has_version).unwrap_or_else(|| {
+    listed.into_iter().chain(configured(program)).find(has_version).unwrap_or_else(|| {
         panic!(
             "this test needs {program} {version}: set QUORATE_ETCD=$(ci/lib/etcd.sh {version}) or QUORATE_ETCD_VERSIONS"
         )
     })
+}
+
+/// Returns the path of `program` in the directory that `QUORATE_ETCD` names, if it exists.
+fn configured(program: &str) -> Option<PathBuf> {
+    let path = Path::new(&env::var_os("QUORATE_ETCD")?).join(program);
+    path.is_file().then_some(path)
 }

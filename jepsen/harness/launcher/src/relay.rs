@@ -20,13 +20,8 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Listens on `address`, and passes the bytes to and from `target` after `delay`.
-    pub fn start(address: &str, target: &str, delay: Duration) -> io::Result<Self> {
-        Self::start_by_caller(address, target, move |_| delay)
-    }
-
-    /// Starts a relay like [`Relay::start`], in which `delay_of` chooses the delay of each accepted connection.
-    pub fn start_by_caller(
+    /// Listens on `address`, and passes the bytes to and from `target`. `delay_of` chooses the delay of each accepted connection.
+    pub fn start(
         address: &str,
         target: &str,
         delay_of: impl Fn(&TcpStream) -> Duration + Send + 'static,

@@ -1,8 +1,11 @@
 //! Finds the process that owns a loopback connection. On other systems than Linux, it finds none.
 
 use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use procfs_core::net::TcpNetEntries;
+use procfs_core::{ExplicitSystemInfo, FromReadSI as _};
 #[cfg(target_os = "linux")]
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 
@@ -41,13 +44,14 @@ fn ask_kernel(from: u16, to: u16) -> Option<u32> {
     answer.last_chunk().copied().filter(|_| answer[4..6] == SOCK_DIAG_BY_FAMILY).map(u32::from_ne_bytes)
 }
 
-/// Looks up the inode in `/proc`. This takes 10 ms or more, because the kernel scans its whole socket table.
+/// Looks up the inode in `/proc`. The kernel scans its whole socket table for this, which is too slow for many clusters.
 fn read_table(from: u16, to: u16) -> Option<u32> {
-    let ends = [from, to].map(|port| format!("0100007F:{port:04X}"));
-    fs::read_to_string("/proc/net/tcp").ok()?.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        fields.get(9).filter(|_| fields[1..3] == ends)?.parse().ok()
-    })
+    // The table's parser uses only the byte order.
+    let is_little_endian = cfg!(target_endian = "little");
+    let system = ExplicitSystemInfo { boot_time_secs: 0, ticks_per_second: 0, page_size: 0, is_little_endian };
+    let ends = [from, to].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let TcpNetEntries(sockets) = TcpNetEntries::from_file("/proc/net/tcp", &system).ok()?;
+    sockets.iter().find(|socket| [socket.local_address, socket.remote_address] == ends)?.inode.try_into().ok()
 }
 
 #[cfg(test)]
@@ -64,6 +68,7 @@ mod tests {
         let found = inode(from, to).unwrap();
         assert_eq!(u64::from(found), rustix::fs::fstat(&stream).unwrap().st_ino);
         assert!(owns(std::process::id(), found) && !owns(std::os::unix::process::parent_id(), found));
+        assert_eq!(read_table(from, to), Some(found));
         assert_eq!(inode(from, 1), None);
     }
 }

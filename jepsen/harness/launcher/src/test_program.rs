@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::{Cluster, Error, Process, Result, http_get, programs};
+use crate::{Cluster, Error, Process, Result, Server, http_get, programs};
 
 /// This variable passes a member's arguments to its process, one per line.
 const VARIABLE: &str = "QUORATE_TEST_MEMBER";
@@ -18,9 +18,9 @@ pub fn start_cluster(test: &str, dir: &Path, size: usize) -> Result<Cluster> {
     let mut cluster = Cluster::new(dir, size)?;
     for member in 0..size {
         let arguments = cluster.arguments(member);
-        start_member(test, &mut cluster.processes[member], &arguments)?;
+        start_member(test, &mut cluster[member].process, &arguments)?;
     }
-    for (member, process) in cluster.members.iter().zip(&mut cluster.processes) {
+    for Server { member, process, .. } in cluster.servers_mut() {
         // The log is in a temporary directory, which the failing test deletes.
         let ready = process.block_until_ready(START_TIMEOUT, |_| check_health(member.client_address()));
         ready.inspect_err(|_| eprintln!("{}", process.log_tail()))?;

@@ -1,7 +1,10 @@
 //! Reads the memory and CPU usage of a process from Linux's `/proc`.
 
-use std::fs;
 use std::time::Duration;
+use std::{fs, io};
+
+use procfs_core::FromRead as _;
+use procfs_core::process::{Stat, Status};
 
 /// The resident memory of a process.
 #[derive(Clone, Copy, Debug)]
@@ -14,20 +17,20 @@ pub struct Memory {
 
 /// Returns the memory usage of a process, or `None` if it has exited.
 pub fn memory(pid: u32) -> Option<Memory> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let bytes = |field| {
-        let kib = status.lines().find_map(|line| line.strip_prefix(field))?.trim_end_matches("kB");
-        Some(kib.trim().parse::<u64>().ok()? * 1024)
-    };
-    Some(Memory { resident_bytes: bytes("VmRSS:")?, peak_bytes: bytes("VmHWM:")? })
+    let status = Status::from_file(format!("/proc/{pid}/status")).ok()?;
+    Some(Memory { resident_bytes: status.vmrss? * 1024, peak_bytes: status.vmhwm? * 1024 })
+}
+
+/// Resets the peak memory of a process to its current resident memory, and returns that value in bytes.
+pub fn reset_peak_memory(pid: u32) -> io::Result<u64> {
+    const RESET_PEAK: &str = "5";
+    fs::write(format!("/proc/{pid}/clear_refs"), RESET_PEAK)?;
+    Ok(memory(pid).ok_or(io::ErrorKind::NotFound)?.resident_bytes)
 }
 
 /// Returns the user and system time that a process has used, or `None` if it no longer exists.
 pub fn cpu_time(pid: u32) -> Option<Duration> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name of the process is in parentheses and may contain spaces.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
+    let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
     // Linux reports ticks of 10 ms, regardless of its internal clock rate.
-    Some(Duration::from_millis(ticks * 10))
+    Some(Duration::from_millis((stat.utime + stat.stime) * 10))
 }

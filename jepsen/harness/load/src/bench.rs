@@ -84,7 +84,7 @@ pub(crate) async fn bench(flags: &Flags) -> Result<(), Failure> {
         for (server, binary) in servers {
             for &members in &flags.setup.members {
                 let dir = flags.setup.dir.join(format!("{server}-{members}-{run}"));
-                let cluster = Cluster::start(&flags.setup, binary, members, &dir).await?;
+                let cluster = Cluster::start(&flags.setup, binary, members, &dir, &[]).await?;
                 fill(&cluster.endpoints(), KEYS).await?;
                 if server == "quorate" {
                     set_quotas(&cluster.endpoints()[0], flags.quotas).await?;
@@ -100,7 +100,7 @@ pub(crate) async fn bench(flags: &Flags) -> Result<(), Failure> {
             }
             if flags.keys > 0 {
                 let dir = flags.setup.dir.join(format!("{server}-memory-{run}"));
-                let cluster = Cluster::start(&flags.setup, binary, 1, &dir).await?;
+                let cluster = Cluster::start(&flags.setup, binary, 1, &dir, &[]).await?;
                 fill(&cluster.endpoints(), flags.keys).await?;
                 sleep(Duration::from_secs(2)).await;
                 report.add_memory(server, cluster.rss_bytes());

@@ -13,13 +13,11 @@ use quorate_api::etcdserverpb::{RangeRequest, StatusRequest};
 use quorate_cli::client::{Client, Config};
 use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
-use quorate_launcher::relay::Relay;
-use quorate_launcher::{Signal, sockets};
-use quorate_tls::Connector;
+use quorate_launcher::{Identity, Port, Server, Signal, sockets};
+use quorate_tls::{Connector, Files, Options, Trust};
 use tokio::time::{Instant, sleep};
 
 use crate::Setup;
-use crate::certificates::Certificates;
 
 /// A member counts as idle if it uses less than this CPU time per second.
 const IDLE: Duration = Duration::from_millis(50);
@@ -31,14 +29,10 @@ const SETTLE_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Cluster {
     binary: PathBuf,
     servers: quorate_launcher::Cluster,
-    /// The command line of each member.
-    arguments: Vec<Vec<String>>,
     /// How clients connect, if the members use TLS.
     tls: Option<Connector>,
     /// The host of each member. Empty if the members need no special environment.
     hosts: Vec<Host>,
-    /// The relays in front of the peer ports, if any.
-    relays: Vec<Relay>,
 }
 
 /// The environment of one member.
@@ -79,34 +73,39 @@ fn has_dialled(process: u32, stream: &TcpStream) -> bool {
 }
 
 impl Cluster {
-    /// Starts `count` members of `binary` with their data under `dir`, and waits until they serve.
-    pub(crate) async fn start(setup: &Setup, binary: &Path, count: usize, dir: &Path) -> Result<Cluster, Failure> {
-        Self::start_with(setup, binary, count, dir, &[]).await
-    }
-
-    /// Starts a cluster like [`Cluster::start`], with `more` flags that override the usual ones. Their names have no dashes.
-    pub(crate) async fn start_with(
+    /// Starts `count` members of `binary` with their data under `dir`, and waits until they serve. `more` flags override the
+    /// usual ones, and their names have no dashes.
+    pub(crate) async fn start(
         setup: &Setup,
         binary: &Path,
         count: usize,
         dir: &Path,
         more: &[(&str, &str)],
     ) -> Result<Cluster, Failure> {
-        Self::new(setup, binary, count, dir, more, None)?.started().await
+        Self::new(setup, binary, count, dir, more)?.started().await
     }
 
-    /// Starts a cluster like [`Cluster::start`], with mutual TLS on the client and peer ports.
+    /// Starts a cluster like [`Cluster::start`], with mutual TLS on both ports. Members and clients share `identity`.
     pub(crate) async fn start_with_tls(
         setup: &Setup,
         binary: &Path,
         count: usize,
         dir: &Path,
-        certificates: &Certificates,
+        identity: &Identity,
     ) -> Result<Cluster, Failure> {
-        Self::new(setup, binary, count, dir, &[], Some(certificates))?.started().await
+        let mut cluster = Self::new(setup, binary, count, dir, &[])?;
+        for server in cluster.servers.servers_mut() {
+            server.require_tls(Port::Client, identity);
+            server.require_tls(Port::Peer, identity);
+        }
+        let Identity { file, ca_file } = identity.clone();
+        let files = Files { cert: Some(file.clone()), key: Some(file), trusted_ca: Some(ca_file) };
+        let connector = Connector::new(&files, Trust::Verified, Options::default());
+        cluster.tls = Some(connector.map_err(|error| Failure::error(error.to_string()))?);
+        cluster.started().await
     }
 
-    /// Starts a cluster like [`Cluster::start_with`], with one member on each of `hosts`.
+    /// Starts a cluster like [`Cluster::start`], with one member on each of `hosts`.
     pub(crate) async fn start_on_hosts(
         setup: &Setup,
         binary: &Path,
@@ -114,12 +113,13 @@ impl Cluster {
         more: &[(&str, &str)],
         hosts: Vec<Host>,
     ) -> Result<Cluster, Failure> {
-        let mut cluster = Self::new(setup, binary, hosts.len(), dir, more, None)?;
-        for (member, _) in cluster.servers.members.iter_mut().zip(&hosts).filter(|(_, host)| host.names.is_some()) {
+        let mut cluster = Self::new(setup, binary, hosts.len(), dir, more)?;
+        let named = cluster.servers.servers_mut().zip(&hosts).filter(|(_, host)| host.names.is_some());
+        for (Server { member, .. }, _) in named {
             member.advertised_peer_url = member.peer_url.replace("127.0.0.1", &format!("{}.test", member.name));
             member.peer_url = member.peer_url.replace("127.0.0.1", "0.0.0.0");
         }
-        Cluster { hosts, ..cluster }.with_new_urls().started().await
+        Cluster { hosts, ..cluster }.started().await
     }
 
     /// Starts a cluster like [`Cluster::start`], whose members are `round_trip` apart.
@@ -130,9 +130,11 @@ impl Cluster {
         dir: &Path,
         round_trip: Duration,
     ) -> Result<Cluster, Failure> {
-        let mut cluster = Self::new(setup, binary, count, dir, &[], None)?;
-        (0..count).try_for_each(|member| cluster.add_relay(member, move |_| round_trip / 2))?;
-        cluster.with_new_urls().started().await
+        let mut cluster = Self::new(setup, binary, count, dir, &[])?;
+        for server in cluster.servers.servers_mut() {
+            server.start_relay(move |_| round_trip / 2).map_err(failure)?;
+        }
+        cluster.started().await
     }
 
     /// Starts a cluster like [`Cluster::start_in_zones`], but with member 0 at `far_round_trip` from all others. The
@@ -145,100 +147,60 @@ impl Cluster {
         [round_trip, far_round_trip]: [Duration; 2],
         favourites: &[usize],
     ) -> Result<Cluster, Failure> {
-        let mut cluster = Self::new(setup, binary, count, dir, &[], None)?;
-        favourites.iter().for_each(|member| cluster.arguments[*member].push("--leader-priority=1".to_owned()));
+        let mut cluster = Self::new(setup, binary, count, dir, &[])?;
+        favourites.iter().for_each(|member| cluster.servers[*member].flags.push("--leader-priority=1".to_owned()));
         let far_process = Arc::new(AtomicU32::new(0));
         for member in 0..count {
             let far_process = Arc::clone(&far_process);
-            cluster.add_relay(member, move |stream| {
+            let delay_of = move |stream: &TcpStream| {
                 let is_far = member == 0 || has_dialled(far_process.load(Ordering::SeqCst), stream);
                 if is_far { far_round_trip / 2 } else { round_trip / 2 }
-            })?;
+            };
+            cluster.servers[member].start_relay(delay_of).map_err(failure)?;
         }
-        let mut cluster = cluster.with_new_urls();
         cluster.restart(0)?;
         far_process.store(cluster.pids().next().unwrap_or(0), Ordering::SeqCst);
         cluster.started().await
     }
 
-    /// Makes the peers reach `member` through a relay, which delays each direction of a connection by `delay_of`.
-    fn add_relay(
-        &mut self,
-        member: usize,
-        delay_of: impl Fn(&TcpStream) -> Duration + Send + 'static,
-    ) -> Result<(), Failure> {
-        let member = &mut self.servers.members[member];
-        let address = quorate_launcher::free_address().map_err(failure)?;
-        let relay = Relay::start_by_caller(&address, member.peer_address(), delay_of);
-        self.relays.push(relay.map_err(|error| Failure::error(format!("{address}: {error}")))?);
-        member.advertised_peer_url = format!("http://{address}");
-        Ok(())
-    }
-
-    /// Updates the command lines after a change of the members' URLs.
-    fn with_new_urls(mut self) -> Cluster {
-        for (member, arguments) in self.arguments.iter_mut().enumerate() {
-            let own = self.servers.arguments(member);
-            arguments.splice(..own.len(), own);
-        }
-        self
-    }
-
     /// Starts `count` servers that [do nothing](crate::do_nothing).
     pub(crate) async fn start_doing_nothing(setup: &Setup, count: usize, dir: &Path) -> Result<Cluster, Failure> {
         let binary = std::env::current_exe().map_err(|e| Failure::error(e.to_string()))?;
-        let mut cluster = Self::new(setup, &binary, count, dir, &[], None)?;
-        let arguments = |endpoint| vec!["do-nothing".to_owned(), endpoint];
-        cluster.arguments = cluster.endpoints().into_iter().map(arguments).collect();
+        let mut cluster = Self::new(setup, &binary, count, dir, &[])?;
+        for Server { member, process, .. } in cluster.servers.servers_mut() {
+            process.start(Command::new(&binary).args(["do-nothing", member.client_address()])).map_err(failure)?;
+        }
         cluster.started().await
     }
 
     /// Prepares the members without starting them.
-    fn new(
-        setup: &Setup,
-        binary: &Path,
-        count: usize,
-        dir: &Path,
-        more: &[(&str, &str)],
-        tls: Option<&Certificates>,
-    ) -> Result<Cluster, Failure> {
-        let port = |offset| u16::try_from(usize::from(setup.port) + offset).ok();
-        let ports: Option<Vec<_>> = (0..count).map(|member| port(2 * member).zip(port(2 * member + 1))).collect();
-        let ports = ports.ok_or_else(|| Failure::error(format!("--port is too high for {count} members")))?;
-        let mut servers = quorate_launcher::Cluster::with_ports(dir, ports).map_err(failure)?;
-        let mut shared = quorate_launcher::arguments([
+    fn new(setup: &Setup, binary: &Path, count: usize, dir: &Path, more: &[(&str, &str)]) -> Result<Cluster, Failure> {
+        let mut servers = quorate_launcher::Cluster::new(dir, 0).map_err(failure)?;
+        let address = |offset| match u16::try_from(usize::from(setup.port) + offset) {
+            Ok(port) => Ok(format!("127.0.0.1:{port}")),
+            Err(_) => Err(Failure::error(format!("--port is too high for {count} members"))),
+        };
+        for member in 0..count {
+            servers.add(&address(2 * member)?, &address(2 * member + 1)?);
+        }
+        servers.flags = quorate_launcher::arguments([
             ("--heartbeat-interval", (setup.election_ms / 10).to_string()),
             ("--election-timeout", setup.election_ms.to_string()),
             ("--quota-backend-bytes", (4i64 << 30).to_string()),
             ("--log-level", "warn".to_owned()),
         ]);
-        if let Some(certificates) = tls {
-            shared.extend(certificates.server_arguments());
-            for member in &mut servers.members {
-                for url in [&mut member.client_url, &mut member.peer_url, &mut member.advertised_peer_url] {
-                    *url = url.replace("http://", "https://");
-                }
-            }
-        }
-        shared.extend(more.iter().map(|(name, value)| format!("--{name}={value}")));
-        let arguments = (0..count).map(|member| [servers.arguments(member), shared.clone()].concat()).collect();
-        Ok(Cluster {
-            binary: binary.to_owned(),
-            servers,
-            arguments,
-            tls: tls.map(Certificates::connector).transpose()?,
-            hosts: Vec::new(),
-            relays: Vec::new(),
-        })
+        servers.flags.extend(more.iter().map(|(name, value)| format!("--{name}={value}")));
+        Ok(Cluster { binary: binary.to_owned(), servers, tls: None, hosts: Vec::new() })
     }
 
+    /// Starts the members that have not been started, and waits until all members serve.
     async fn started(mut self) -> Result<Cluster, Failure> {
-        for member in 0..self.servers.members.len() {
-            if !self.servers.processes[member].is_running() {
+        for member in self.servers.numbers() {
+            if self.servers[member].process.pid().is_none() {
                 self.restart(member)?;
             }
         }
-        for member in 0..self.servers.members.len() {
+        for member in self.servers.numbers() {
             self.wait_until_serving(member, Duration::from_secs(30)).await?;
         }
         Ok(self)
@@ -247,59 +209,45 @@ impl Cluster {
     /// Starts a member that is down.
     pub(crate) fn restart(&mut self, member: usize) -> Result<(), Failure> {
         let mut command = self.hosts.get(member).unwrap_or(&Host::default()).command(&self.binary);
-        self.servers.processes[member].start(command.args(&self.arguments[member])).map(drop).map_err(failure)
+        self.servers.start(member, &mut command).map(drop).map_err(failure)
     }
 
     /// Fails if a member has exited by itself.
     pub(crate) fn check_running(&mut self) -> Result<(), Failure> {
-        self.servers.processes.iter_mut().try_for_each(|process| process.check_running().map_err(failure))
+        self.servers.check_running().map_err(failure)
     }
 
     /// Kills a member's process with SIGKILL.
     pub(crate) fn kill(&mut self, member: usize) {
-        self.servers.processes[member].kill();
+        self.servers[member].process.kill();
     }
 
     /// Sends a signal to a member's process.
     pub(crate) fn signal(&self, member: usize, signal: Signal) -> Result<(), Failure> {
-        self.servers.processes[member].signal(signal).map_err(failure)
+        self.servers[member].process.signal(signal).map_err(failure)
     }
 
     /// Sends SIGTERM to a member, and waits until it has exited. Fails if it crashes instead.
     pub(crate) async fn stop(&mut self, member: usize, limit: Duration) -> Result<(), Failure> {
-        self.signal(member, Signal::TERM)?;
-        let (process, began) = (&mut self.servers.processes[member], Instant::now());
-        while process.is_running() {
-            if began.elapsed() > limit {
-                return Err(Failure::error(format!("m{member} still runs {} s after SIGTERM", limit.as_secs())));
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-        let status = process.wait().map_err(failure)?;
+        let status = self.servers[member].process.shut_down(limit).await.map_err(failure)?;
         if status.signal().is_some_and(|signal| signal != Signal::TERM.as_raw()) {
             return Err(Failure::error(format!("m{member} crashed after SIGTERM ({status})")));
         }
         Ok(())
     }
 
-    /// Deletes the data of a member that is down.
-    pub(crate) fn wipe(&self, member: usize) -> Result<(), Failure> {
-        let data = &self.servers.members[member].data_dir;
-        std::fs::remove_dir_all(data).map_err(|e| Failure::error(format!("{}: {e}", data.display())))
-    }
-
     /// Waits until a linearizable read succeeds at `member`. Returns how long that took.
     pub(crate) async fn wait_until_serving(&mut self, member: usize, limit: Duration) -> Result<Duration, Failure> {
         let client = self.client(&[member], Duration::from_millis(500))?;
         let read = || client.range(RangeRequest { key: "health".into(), ..Default::default() });
-        self.servers.processes[member].wait_until_ready(limit, read).await.map_err(failure)
+        self.servers[member].process.wait_until_ready(limit, read).await.map_err(failure)
     }
 
     /// Flushes the page cache and waits until the servers are idle.
     pub(crate) async fn settle(&self) {
         let _progress = Progress::endless("waiting until the servers are idle");
         let _ = tokio::task::spawn_blocking(rustix::fs::sync).await;
-        let (begun, idle) = (Instant::now(), IDLE.as_micros() as u64 * self.servers.members.len() as u64);
+        let (begun, idle) = (Instant::now(), IDLE.as_micros() as u64 * self.servers.numbers().len() as u64);
         while begun.elapsed() < SETTLE_MAX {
             let before = self.cpu_micros();
             sleep(Duration::from_secs(1)).await;
@@ -313,7 +261,7 @@ impl Cluster {
     pub(crate) async fn leader(&self) -> Option<usize> {
         let mut ids = Vec::new();
         let mut leader = 0;
-        for member in 0..self.servers.members.len() {
+        for member in self.servers.numbers() {
             let client = self.client(&[member], Duration::from_millis(500)).ok()?;
             let status = client.status(StatusRequest {}).await.unwrap_or_default();
             ids.push(status.header.map_or(0, |h| h.member_id));
@@ -325,7 +273,7 @@ impl Cluster {
     /// Returns a client of these members whose calls time out after `limit`.
     pub(crate) fn client(&self, members: &[usize], limit: Duration) -> Result<Client, Failure> {
         let config = Config {
-            endpoints: members.iter().map(|&m| self.servers.members[m].client_address().to_owned()).collect(),
+            endpoints: members.iter().map(|&m| self.servers[m].member.client_address().to_owned()).collect(),
             dial_timeout: limit.min(Duration::from_secs(1)),
             command_timeout: Some(limit),
             keepalive_time: Duration::from_secs(10),
@@ -392,6 +340,6 @@ pub(crate) fn cpu_micros(pid: u32) -> u64 {
     quorate_launcher::cpu_time(pid).map_or(0, |time| time.as_micros() as u64)
 }
 
-fn failure(error: quorate_launcher::Error) -> Failure {
+pub(crate) fn failure(error: quorate_launcher::Error) -> Failure {
     Failure::error(error.to_string())
 }

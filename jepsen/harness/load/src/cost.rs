@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use procfs_core::FromRead as _;
+use procfs_core::process::Schedstat;
 use quorate_cli::failure::Failure;
 
 use self::calls::{Action, Row};
@@ -96,7 +98,7 @@ fn excess(changes_all: bool, small: &Cost, large: &Cost) -> &'static str {
 
 /// Measures the selected rows on a store of `keys` keys.
 async fn measure_all(flags: &Flags, binary: &Path, keys: u32, dir: &Path) -> Result<Vec<(Row, Cost)>, Failure> {
-    let mut cluster = Cluster::start_with(&flags.setup, binary, 1, dir, &[("bcrypt-cost", "4")]).await?;
+    let mut cluster = Cluster::start(&flags.setup, binary, 1, dir, &[("bcrypt-cost", "4")]).await?;
     let mut client = Client::open(&cluster.endpoints()[0]).await?;
     let revision = fixture::fill(&client, keys).await?;
     let (mut costs, mut needs_restart) = (Vec::new(), true);
@@ -129,9 +131,8 @@ async fn measure_all(flags: &Flags, binary: &Path, keys: u32, dir: &Path) -> Res
 
 async fn measure(action: &Action, client: &Client, pid: u32) -> Result<Cost, Failure> {
     let proc = |error: std::io::Error| Failure::error(format!("/proc/{pid}: {error}"));
-    // This resets the peak to the current resident memory.
-    fs::write(format!("/proc/{pid}/clear_refs"), "5").map_err(proc)?;
-    let (resident, mut cpu) = (peak_bytes(pid).map_err(proc)?, CpuTime::of(pid).map_err(proc)?);
+    let (resident, mut cpu) =
+        (quorate_launcher::reset_peak_memory(pid).map_err(proc)?, CpuTime::of(pid).map_err(proc)?);
     let (answer_bytes, mut repeats) = (action.run(client).await?, 1);
     if let Action::Repeated(_) = action {
         // The first run has filled the caches.
@@ -142,9 +143,10 @@ async fn measure(action: &Action, client: &Client, pid: u32) -> Result<Cost, Fai
             repeats += 1;
         }
     }
+    let memory = quorate_launcher::memory(pid).ok_or_else(|| Failure::error("the server has exited"))?;
     Ok(Cost {
         cpu_seconds: CpuTime::of(pid).map_err(proc)?.seconds_since(&cpu) / f64::from(repeats),
-        memory_bytes: (peak_bytes(pid).map_err(proc)? - resident).max(0.0),
+        memory_bytes: memory.peak_bytes.saturating_sub(resident) as f64,
         answer_bytes: answer_bytes as f64,
     })
 }
@@ -163,8 +165,8 @@ impl CpuTime {
 
     fn of(pid: u32) -> std::io::Result<Self> {
         let thread = |task: fs::DirEntry| {
-            let line = fs::read_to_string(task.path().join("schedstat")).ok()?;
-            Some((task.path(), line.split(' ').next()?.parse::<f64>().ok()? / 1e9))
+            let times = Schedstat::from_file(task.path().join("schedstat")).ok()?;
+            Some((task.path(), times.sum_exec_runtime as f64 / 1e9))
         };
         let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(thread).collect();
         Ok(Self { threads, total: cpu_micros(pid) as f64 / 1e6 })
@@ -174,13 +176,6 @@ impl CpuTime {
         let used = self.threads.iter().map(|(thread, now)| now - earlier.threads.get(thread).unwrap_or(&0.0));
         used.sum::<f64>().max(self.total - earlier.total - Self::TOTAL_ERROR)
     }
-}
-
-fn peak_bytes(pid: u32) -> std::io::Result<f64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let kib =
-        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<f64>().ok());
-    Ok(kib.ok_or(std::io::ErrorKind::InvalidData)? * 1024.0)
 }
 
 #[cfg(test)]

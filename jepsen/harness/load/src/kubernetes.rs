@@ -11,12 +11,12 @@ mod schedule;
 mod search;
 
 use std::cell::RefCell;
-use std::fs;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
 use clap::Args;
+use procfs_core::{FromRead as _, VmStat};
 use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
 use quorate_cli::terminal;
@@ -147,7 +147,7 @@ async fn measure_all(flags: &Flags) -> Result<(), Failure> {
         for (server, binary) in [("etcd", &flags.etcd), ("quorate", &flags.quorate)] {
             let Some(binary) = binary else { continue };
             let dir = flags.setup.dir.join(format!("{server}-{members}"));
-            let cluster = Cluster::start_with(&flags.setup, binary, members, &dir, &SERVER_FLAGS).await?;
+            let cluster = Cluster::start(&flags.setup, binary, members, &dir, &SERVER_FLAGS).await?;
             let (endpoints, data) = (cluster.endpoints(), Data(Some(dir)));
             let mut target = Target { flags, server, endpoints, cluster: Some((cluster, data)) };
             match target.measure().await {
@@ -310,9 +310,8 @@ struct Used {
 
 /// Returns the bytes written to all disks of this machine since it booted.
 fn written_bytes() -> u64 {
-    let counters = fs::read_to_string("/proc/vmstat").unwrap_or_default();
-    let kib = counters.lines().find_map(|line| line.strip_prefix("pgpgout ")?.parse::<u64>().ok());
-    kib.unwrap_or(0) * 1024
+    let kib = VmStat::from_file("/proc/vmstat").ok().and_then(|VmStat(counters)| counters.get("pgpgout").copied());
+    kib.map_or(0, i64::unsigned_abs) * 1024
 }
 
 #[cfg(test)]

@@ -137,7 +137,7 @@ pub(crate) async fn large(flags: &Flags) -> Result<(), Failure> {
 
 /// Runs all steps on one cluster.
 async fn measure(flags: &Flags, contents: &Contents, binary: &Path, members: usize, dir: &Path) -> Result<(), Failure> {
-    let mut cluster = Cluster::start_with(&flags.setup, binary, members, dir, &SERVER_FLAGS).await?;
+    let mut cluster = Cluster::start(&flags.setup, binary, members, dir, &SERVER_FLAGS).await?;
     let everyone: Vec<usize> = (0..members).collect();
     println!("{:16} {:>9} {:>9} {:>9} {:>9} {:>9}", "", "seconds", "median", "99 %", "longest", "memory");
 

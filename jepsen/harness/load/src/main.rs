@@ -1,16 +1,14 @@
-//! quorate-load: benchmarks servers, and kills them under load to check that no acknowledged write is lost.
+//! quorate-load: benchmarks servers, and ages them under load.
 //!
 //! It starts the servers itself. Quorate and etcd both accept the flags that it passes.
 
 mod bench;
-mod certificates;
 mod cluster;
 mod comparison;
 mod cost;
 mod deadline;
 mod do_nothing;
 mod http2;
-mod kill9;
 mod kubernetes;
 mod large;
 mod neighbours;
@@ -34,7 +32,7 @@ use tokio::runtime::Builder;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Debug, Parser)]
-#[command(name = "quorate-load", about = "Benchmarks servers, and kills them under load")]
+#[command(name = "quorate-load", about = "Benchmarks servers, and ages them under load")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -46,8 +44,6 @@ enum Command {
     Bench(bench::Flags),
     /// Measures the server's CPU time and memory for each call, at two sizes of the store
     Cost(cost::Flags),
-    /// Kills members with SIGKILL under load, and checks that no acknowledged write is lost
-    Kill9(kill9::Flags),
     /// Measures how many Kubernetes nodes a cluster supports
     Kubernetes(kubernetes::Flags),
     /// Measures put latency during maintenance, memory usage and restart time of a large store
@@ -107,7 +103,6 @@ fn main() -> ExitCode {
             match &command {
                 Command::Bench(flags) => bench::bench(flags).await,
                 Command::Cost(flags) => cost::cost(flags).await,
-                Command::Kill9(flags) => kill9::kill9(flags).await,
                 Command::Kubernetes(flags) => kubernetes::kubernetes(flags).await,
                 Command::Large(flags) => large::large(flags).await,
                 Command::Neighbours(flags) => until_interrupted(neighbours::neighbours(flags)).await,

@@ -105,14 +105,16 @@ async fn measure(flags: &Flags, server: &Server, members: usize, neighbour: Neig
     let _data = Data(Some(dir.clone()));
     let (budget, has_budget) = (flags.budget_bytes().to_string(), !server.is_etcd && has_budget(&server.binary));
     let more = has_budget.then_some((BUDGET_FLAG, budget.as_str()));
-    let mut cluster = Cluster::start_with(&flags.setup, &server.binary, members, &dir, more.as_slice()).await?;
+    let mut cluster = Cluster::start(&flags.setup, &server.binary, members, &dir, more.as_slice()).await?;
     let endpoints = cluster.endpoints();
     neighbour.prepare(&endpoints[0], flags.delete_keys).await?;
     let term = catch_up(&mut cluster).await?;
     // Both clients use the leader, because it has the most work and is the member that renews leases.
     let leader = &endpoints[cluster.leader().await.ok_or_else(|| Failure::error("the cluster has no leader"))?];
 
-    let resident_before = cluster.pids().map(reset_peak_memory).collect::<Result<Vec<_>, _>>()?;
+    let resident_before: Result<Vec<_>, _> = cluster.pids().map(quorate_launcher::reset_peak_memory).collect();
+    let resident_before =
+        resident_before.map_err(|e| Failure::error(format!("cannot reset a member's peak memory: {e}")))?;
     let quiet = QuietClient::start(leader).await?;
     let (tasks, mut budget_peak_bytes) = (LocalSet::new(), None);
     let work = tokio::select! {
@@ -154,13 +156,4 @@ async fn catch_up(cluster: &mut Cluster) -> Result<u64, Failure> {
         term = term.max(cluster.client(&[member], RECOVERY_TIMEOUT)?.status(StatusRequest {}).await?.raft_term);
     }
     Ok(term)
-}
-
-/// Resets the peak resident memory of a member to its current value, and returns that value in bytes.
-fn reset_peak_memory(pid: u32) -> Result<u64, Failure> {
-    const RESET_PEAK: &str = "5";
-    let path = format!("/proc/{pid}/clear_refs");
-    fs::write(&path, RESET_PEAK).map_err(|error| Failure::error(format!("{path}: {error}")))?;
-    let memory = quorate_launcher::memory(pid).ok_or_else(|| Failure::error("a member has exited"))?;
-    Ok(memory.resident_bytes)
 }

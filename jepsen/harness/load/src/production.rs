@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quorate_cli::failure::Failure;
+use quorate_launcher::{Authority, Identity};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::unix::pipe;
 
 use crate::Setup;
-use crate::certificates::Certificates;
-use crate::cluster::{Cluster, Data};
+use crate::cluster::{Cluster, Data, failure};
 use crate::comparison::{Binaries, Server, grouped, table, turns};
 use crate::deadline::{HANG_TIMEOUT, bounded, within};
 use crate::kubernetes::measurement::ms;
@@ -135,10 +135,11 @@ pub(crate) async fn production(flags: &Flags) -> Result<(), Failure> {
         for (run, index, server) in turns(&servers, flags.runs) {
             let dir = flags.setup.dir.join(format!("production-{members}-{run}-{index}"));
             let _data = Data(Some(dir.clone()));
-            let certificates = Certificates::issue(&dir)?;
-            let cluster = Cluster::start_with_tls(&flags.setup, &server.binary, members, &dir, &certificates).await?;
+            let identity =
+                Authority::new(&dir).and_then(|ca| ca.issue("shared", None, &["127.0.0.1"])).map_err(failure)?;
+            let cluster = Cluster::start_with_tls(&flags.setup, &server.binary, members, &dir, &identity).await?;
             for &workload in workloads.clone() {
-                let sample = measure(flags, &cluster, &certificates, workload).await;
+                let sample = measure(flags, &cluster, &identity, workload).await;
                 let sample = sample.map_err(|e| Failure::error(format!("{}: {e}", flags.go_client.display())))?;
                 eprintln!("run {}, {}, {}: {}", run + 1, server.name, workload.title(), sample.cells().join(" | "));
                 samples.entry((workload, index)).or_default().push(sample);
@@ -150,10 +151,10 @@ pub(crate) async fn production(flags: &Flags) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn measure(flags: &Flags, cluster: &Cluster, tls: &Certificates, workload: Workload) -> io::Result<Sample> {
+async fn measure(flags: &Flags, cluster: &Cluster, tls: &Identity, workload: Workload) -> io::Result<Sample> {
     let mut command = Command::new(&flags.go_client);
     command.args(workload.arguments()).arg(format!("-duration={}s", flags.seconds));
-    command.arg("-cacert").arg(&tls.ca).arg("-cert").arg(&tls.cert).arg("-key").arg(&tls.key);
+    command.arg("-cacert").arg(&tls.ca_file).arg("-cert").arg(&tls.file).arg("-key").arg(&tls.file);
     let mut client = GoClient::start(command.args(cluster.endpoints()))?;
     bounded(client.line()).await?;
     let before = cluster.cpu_micros();

@@ -51,7 +51,7 @@ async fn servers_that_go_away_carry_nothing() {
     let mut cluster = test_program::start_cluster("member", directory.path(), 1).unwrap();
     let load = load(&cluster, "600").stderr(Stdio::piped()).spawn().unwrap();
     // The first event shows that the measurement has begun.
-    let mut client = KvClient::connect(cluster.members[0].client_url.clone()).await.unwrap();
+    let mut client = KvClient::connect(cluster[0].member.client_url.clone()).await.unwrap();
     let events =
         RangeRequest { key: "/registry/events/".into(), range_end: "/registry/events0".into(), ..Default::default() };
     let began = std::time::Instant::now();
@@ -59,7 +59,7 @@ async fn servers_that_go_away_carry_nothing() {
         assert!(began.elapsed().as_secs() < 300, "the measurement has not begun");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
-    cluster.processes[0].kill();
+    cluster[0].process.kill();
     let (code, stderr) = result(load.wait_with_output().unwrap());
     assert_eq!(code, Some(1), "{stderr}");
     assert!(stderr.contains("1 members, 60 nodes: not carried: ") && stderr.contains(" calls failed"), "{stderr}");

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::try_join_all;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_api::etcdserverpb as pb;
 use quorate_core::rng::Rng;
 use quorate_launcher::{Signal, free_address};
@@ -299,11 +300,9 @@ fn simplify(json: &mut Value, directories: &mut Vec<String>) {
         Value::Object(fields) => {
             fields.retain(|name, _| !matches!(name.as_str(), "ttl" | "index"));
             if fields.contains_key("dir") {
-                let encode = |byte: u8| match byte {
-                    b'/' | b'_' | b'a'..=b'z' | b'0'..=b'9' => char::from(byte).to_string(),
-                    _ => format!("%{byte:02X}"),
-                };
-                directories.push(fields.get("key").and_then(Value::as_str).unwrap_or("").bytes().map(encode).collect());
+                const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'_');
+                let key = fields.get("key").and_then(Value::as_str).unwrap_or("");
+                directories.push(utf8_percent_encode(key, ESCAPED).to_string());
             }
             fields.values_mut().for_each(|value| simplify(value, directories));
         }

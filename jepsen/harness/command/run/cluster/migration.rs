@@ -13,23 +13,23 @@ use crate::run::client;
 impl Cluster {
     /// Returns the directory that holds the members' logs and data.
     pub(crate) fn dir(&self) -> &Path {
-        &self.dir
+        self.servers.dir()
     }
 
     /// Returns a member's `host:port` for clients.
     pub(crate) fn client_address(&self, number: usize) -> &str {
-        self.members[&number].config.client_address()
+        self.servers[number].member.client_address()
     }
 
     /// Sets the program that a member runs from its next start, and the flags that only this program gets.
     pub(crate) fn set_program(&mut self, number: usize, program: &Path, flags: Vec<String>) {
-        let member = self.member(number);
-        (member.program, member.flags) = (program.to_owned(), flags);
+        self.member(number).program = program.to_owned();
+        self.servers[number].flags = flags;
     }
 
     /// Returns whether a member's process has been started and has not exited.
     pub(crate) fn is_running(&mut self, number: usize) -> bool {
-        self.member(number).process.is_running()
+        self.servers[number].process.is_running()
     }
 
     /// Fails unless a member answers a write and a linearizable read. Unlike [`Cluster::probe`], it waits for as long as
@@ -54,7 +54,7 @@ impl Cluster {
         has_clients: bool,
     ) -> anyhow::Result<usize> {
         let number = self.prepare(program.to_owned()).await?;
-        self.member(number).flags = flags;
+        self.servers[number].flags = flags;
         if !has_clients {
             self.remove_route(number);
         }
@@ -79,12 +79,12 @@ impl Cluster {
     pub(crate) async fn restore(&mut self, backup: &Path, etcdutl: &Path, program: &Path) -> anyhow::Result<()> {
         self.numbers().into_iter().try_for_each(|number| self.wipe(number))?;
         for number in self.numbers() {
-            let config = &self.members[&number].config;
+            let config = &self.servers[number].member;
             let mut command = Command::new(etcdutl);
             command.args(["snapshot", "restore"]).arg(backup).arg("--data-dir").arg(&config.data_dir);
-            command.args(["--name", &config.name, "--initial-cluster", &self.initial_cluster()]);
+            command.args(["--name", &config.name, "--initial-cluster", &self.servers.initial_cluster()]);
             command.args(["--initial-advertise-peer-urls", &config.advertised_peer_url]);
-            let mut process = quorate_launcher::Process::new("etcdutl", self.dir.join("etcdutl.log"));
+            let mut process = quorate_launcher::Process::new("etcdutl", self.servers.dir().join("etcdutl.log"));
             process.start(&mut command)?;
             let status = tokio::task::block_in_place(|| process.wait())?;
             ensure!(status.success(), "etcdutl failed: {}", process.log_tail());
@@ -98,18 +98,12 @@ impl Cluster {
     /// Returns the lines that contain one of `texts` in the logs of all members, including removed ones.
     pub(crate) fn search_logs(&self, texts: &[&str]) -> Vec<(PathBuf, String)> {
         let mut found = Vec::new();
-        for path in (0..self.next).map(|number| self.dir.join(format!("m{number}.log"))) {
+        for path in (0..self.servers.next_number()).map(|number| self.servers.log_path(number)) {
             let log = fs::read(&path).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
             let lines = log.lines().filter(|line| texts.iter().any(|text| line.contains(text)));
             found.extend(lines.map(|line| (path.clone(), line.to_owned())));
         }
         found
-    }
-
-    /// Kills a member and deletes its data.
-    fn wipe(&mut self, number: usize) -> anyhow::Result<()> {
-        self.kill(number);
-        Ok(fs::remove_dir_all(self.data_dir(number))?)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Statistics of the times from killing a member until another member acknowledged a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Failovers {
+pub(crate) struct Failovers {
     count: usize,
     median: Duration,
     longest: Duration,
@@ -18,7 +18,7 @@ pub struct Failovers {
 
 impl Failovers {
     /// Summarises the failover `times` of a cluster with this election timeout.
-    pub fn new(times: &[Duration], election_timeout: Duration) -> Self {
+    pub(crate) fn new(times: &[Duration], election_timeout: Duration) -> Self {
         let mut times = times.to_vec();
         times.sort_unstable();
         let within = |timeouts: u32| times.partition_point(|&time| time <= election_timeout * timeouts);
@@ -32,7 +32,7 @@ impl Failovers {
     }
 
     /// Returns whether the failovers meet the [bound](self).
-    pub fn are_within_bound(&self) -> bool {
+    pub(crate) fn are_within_bound(&self) -> bool {
         self.within_six_timeouts == self.count && self.within_three_timeouts * 50 >= self.count * 48
     }
 }
@@ -47,5 +47,23 @@ impl fmt::Display for Failovers {
             self.within_three_timeouts,
             self.within_six_timeouts,
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether 50 failovers meet the bound, if all but the `slow` ones take 900 ms.
+    fn are_within_bound(slow: &[u64]) -> bool {
+        let millis = slow.iter().copied().chain(std::iter::repeat(900)).take(50);
+        Failovers::new(&Vec::from_iter(millis.map(Duration::from_millis)), Duration::from_secs(1)).are_within_bound()
+    }
+
+    #[test]
+    fn two_slow_elections_of_fifty_are_tolerated_and_three_are_not() {
+        assert!(are_within_bound(&[5_900, 5_900]));
+        assert!(!are_within_bound(&[3_100, 3_100, 3_100]));
+        assert!(!are_within_bound(&[6_100]));
     }
 }
