@@ -4,7 +4,8 @@
 #   ci/faults/jepsen.sh pairs [FLAGS]        every fault with every workload, on ten clusters for four hours in total, two per core at a time
 #   ci/faults/jepsen.sh power-cuts [FLAGS]   1,000 power cuts with one member, and 1,000 with three
 #   ci/faults/jepsen.sh routes [FLAGS]       20 minutes through the gRPC proxy and the JSON gateway, with and without authentication
-#   ci/faults/jepsen.sh kill9 [FLAGS]        50 kills with three members and 50 with five, with a bound on the failover time
+#   ci/faults/jepsen.sh kill9 [FLAGS]        50 kills each with one, three and five members, and 50 wiped disks each with
+#                                            three and five, with a bound on the failover time
 #   ci/faults/jepsen.sh mixed OLD [FLAGS]    five minutes each with one and with two members that run the older server OLD,
 #                                            and with upgrades from OLD and rollbacks to it
 # After each fault, all members must serve requests again within 5 s in `pairs` and `power-cuts`. The other modes allow
@@ -67,10 +68,13 @@ case ${1:-} in
     finish
     ;;
   kill9)
+    kills=(--faults "${FAULTS:-50}" --time "${MINUTES:-30}m" --pause 500ms --rate 500 --recovery-max 20s)
+    run kill9-1 --nodes 1 --nemesis kill-all "${kills[@]}" "${@:2}"
     # The clusters run one at a time, because competing for the CPU would slow down their elections.
-    for nodes in 3 5; do
-      run "kill9-$nodes" --nodes "$nodes" --nemesis kill9 --faults "${FAULTS:-50}" --time "${MINUTES:-30}m" \
-        --pause 500ms --rate 500 --recovery-max 20s "${@:2}"
+    for fault in kill9 wipe; do
+      for nodes in 3 5; do
+        run "$fault-$nodes" --nodes "$nodes" --nemesis "$fault" "${kills[@]}" "${@:2}"
+      done
     done
     ;;
   routes)

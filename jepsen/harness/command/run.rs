@@ -73,7 +73,7 @@ pub(crate) struct Flags {
     /// The workloads to run, among which the clients are divided. By default, all of them
     #[arg(long, value_enum, value_delimiter = ',')]
     workload: Vec<Workload>,
-    /// The faults to inject, one at a time. By default, all that are possible for this cluster except kill9
+    /// The faults to inject, one at a time. By default, all that are possible for this cluster except kill9 and wipe
     #[arg(long, value_enum, value_delimiter = ',')]
     nemesis: Vec<Fault>,
     /// Inject no faults
@@ -325,6 +325,10 @@ async fn inflict(
             progress.suspend(|| eprintln!("{episode}"));
             episodes.push(episode);
         }
+    }
+    if faults.iter().any(|fault| fault.measures_failover()) {
+        // These faults leave a quorum running, so the final reads could otherwise find writes that are only in memory.
+        episodes.push(Fault::KillAll.inflict(cluster, operator, began).await.context("the final kill-all")?);
     }
     Ok(())
 }

@@ -66,8 +66,11 @@ pub(crate) enum Fault {
     /// Kill a gRPC proxy with SIGKILL and start it again. Needs --via grpc-proxy
     KillProxy,
     /// Kill a member with SIGKILL, usually the leader, and measure how soon the others accept a write. The run fails unless 96%
-    /// of these failovers take at most 3 election timeouts, and all at most 6. Needs three members, and is used only if named
+    /// of these failovers take at most 3 election timeouts, and all at most 6. The run ends with kill-all. Needs three members, and is used only if named
     Kill9,
+    /// Kill a member as kill9 does, with the same bound, and start it under its old name with an empty data directory. etcd does
+    /// not support this. Needs three members, and is used only if named
+    Wipe,
     /// Upgrade all members, roll all of them back, and upgrade some again. Needs --upgrade-from
     Upgrade,
 }
@@ -85,7 +88,7 @@ pub(crate) struct Episode {
     pub(crate) to: Duration,
     /// The time from the fault's end until every member served.
     pub(crate) recovery: Duration,
-    /// For [`Fault::Kill9`], the time from the kill until another member acknowledged a write.
+    /// If the fault [measures it](Fault::measures_failover), the time from the kill until another member acknowledged a write.
     pub(crate) failover: Option<Duration>,
 }
 
@@ -98,16 +101,21 @@ impl Fault {
         matches!(self, Self::PowerCut | Self::PowerCutAll | Self::DiskFull | Self::SyncFails)
     }
 
-    /// Returns whether a run without `--nemesis` includes the fault. An overloaded machine can miss the bound of `kill9`.
+    /// Returns whether a run without `--nemesis` includes the fault. An overloaded machine can miss the bound for failovers.
     pub(crate) fn is_default(self) -> bool {
-        self != Self::Kill9
+        !self.measures_failover()
+    }
+
+    /// Returns whether the fault measures how soon the remaining members accept a write.
+    pub(crate) fn measures_failover(self) -> bool {
+        matches!(self, Self::Kill9 | Self::Wipe)
     }
 
     /// Returns the size of the smallest cluster that can have the fault.
     fn members_min(self) -> usize {
         match self {
             Self::Partition | Self::OneWay | Self::Flapping | Self::Slow | Self::Transfer | Self::Replace => 3,
-            Self::Resize | Self::Certificates | Self::Rot | Self::Kill9 => 3,
+            Self::Resize | Self::Certificates | Self::Rot | Self::Kill9 | Self::Wipe => 3,
             _ => 1,
         }
     }
@@ -131,6 +139,10 @@ impl Fault {
         let (to, ended) = (began.elapsed(), Instant::now());
         for number in cluster.numbers() {
             cluster.wait_until_serving(number, RECOVERY_MAX).await?;
+            if self == Self::Wipe {
+                // Otherwise the next fault could take a second voter away, and with it the quorum.
+                cluster.wait_until_voting(number, RECOVERY_MAX)?;
+            }
         }
         cluster.wait_for_proxies(RECOVERY_MAX).await?;
         Ok(Episode { name: name_of(&self), is_fault: true, text, from, to, recovery: ended.elapsed(), failover })
@@ -159,6 +171,18 @@ impl Fault {
                 sleep(Duration::from_millis(rng.below(500))).await;
                 cluster.spawn(victim)?;
                 Ok(format!("m{victim} killed, a leader answered after {} ms", time.as_millis()))
+            }
+            Self::Wipe => {
+                cluster.kill(victim);
+                let time = failover.insert(wait_for_failover(cluster, victim).await?);
+                cluster.wipe(victim)?;
+                // The runbook has the operator update the flags. A first member must also return if nobody does.
+                if !cluster.has_first_members() || rng.chance(1, 4) {
+                    cluster.set_joining(victim);
+                }
+                sleep(Duration::from_millis(rng.below(500))).await;
+                cluster.spawn(victim)?;
+                Ok(format!("m{victim} killed and wiped, a leader answered after {} ms", time.as_millis()))
             }
             Self::KillAll => {
                 members.iter().for_each(|&number| cluster.kill(number));
