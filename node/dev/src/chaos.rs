@@ -31,7 +31,7 @@ pub(super) use self::hits::counted;
 pub(super) use self::injector::Injector;
 pub(super) use self::relay::Relay;
 pub(super) use self::schedule::{Fault, Plan, Turn};
-pub(super) use self::timeline::{Failure, Shrunk, Timeline, escape};
+pub(super) use self::timeline::{Failure, Shrunk, Timeline, printable};
 pub(super) use self::totals::Totals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -22,7 +22,10 @@ fn the_reports_have_the_output_as_text() {
 
     let [page, json, junit] = names.map(|name| fs::read_to_string(directory.path().join(name)).unwrap());
     assert!(page.contains("<code>&lt;b&gt;&amp;\u{fffd}</code>") && page.contains("<code>warned</code>"), "{page}");
-    assert!(junit.contains(r#"tests="2" failures="1""#) && junit.contains("&lt;b&gt;&amp;\u{fffd}"), "{junit}");
+    assert!(
+        junit.contains(r#"tests="2" skipped="0" failures="1""#) && junit.contains("&lt;b&gt;&amp;\u{fffd}"),
+        "{junit}"
+    );
     assert!(!page.contains("<b>") && !junit.contains("<b>"));
     let json: Value = serde_json::from_str(&json).unwrap();
     assert!(json["passed"] == false && json["seeds_left"] == 3 && json["failure"].is_null(), "{json}");

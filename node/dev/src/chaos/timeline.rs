@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-pub(crate) use self::page::escape;
+pub(crate) use self::page::printable;
 use super::hits::{Counter, counted};
 use super::lock;
 use super::schedule::{Fault, Step, Turn};

@@ -167,10 +167,14 @@ fn table(head: &str, rows: impl Iterator<Item = String>) -> String {
     )
 }
 
-/// Escapes text for HTML or XML, including attributes in double quotes. XML does not allow control characters at all.
-pub(crate) fn escape(text: &str) -> String {
+/// Escapes text for HTML, including attributes in quotes.
+fn escape(text: &str) -> String {
+    html_escape::encode_quoted_attribute(&printable(text)).into_owned()
+}
+
+/// Replaces the characters that HTML and XML do not allow, even if they are escaped.
+pub(crate) fn printable(text: &str) -> String {
     let is_forbidden =
         |it: char| (it.is_control() && !matches!(it, '\n' | '\t')) || matches!(it, '\u{fffe}' | '\u{ffff}');
-    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;");
     text.replace(is_forbidden, "\u{fffd}")
 }
