@@ -1,6 +1,7 @@
 //! Makes HTTP requests to the JSON gateway and for metrics.
 
 use quorate_cli::failure::Failure;
+use quorate_doctor::Page;
 use tokio::io::{self, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -33,7 +34,6 @@ pub(super) async fn gauge(endpoint: &str, name: &str) -> Result<u64, Failure> {
     let mut page = Vec::new();
     let failed = |reason: &dyn std::fmt::Display| Failure::error(format!("{endpoint}: cannot read {name}: {reason}"));
     bounded(request(endpoint, "GET /metrics", "", &mut page)).await.map_err(|error| failed(&error))?;
-    let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok();
-    let value = String::from_utf8_lossy(&page).lines().find_map(value);
+    let value = Page { text: String::from_utf8_lossy(&page).into_owned(), date: None }.metric(name);
     value.map(|value| value as u64).ok_or_else(|| failed(&"the member has no such metric"))
 }
