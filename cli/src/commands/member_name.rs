@@ -81,7 +81,7 @@ mod tests {
             name: name.to_owned(),
             ..Member::default()
         });
-        let id = |text| choose(&members, text, id::member(text).map_err(Failure::bad_args));
+        let id = |text| choose(&members, text, id::member(text).map_err(|why| Failure::bad_args(why.to_string())));
         assert_eq!([id("e1"), id("e2"), id("a"), id("ff")], [Ok(0xe1), Ok(0xe1), Ok(10), Ok(0xff)]);
         assert!(id("twin").unwrap_err().message.unwrap().ends_with("one of the IDs 8, 9"));
         assert_eq!(id("nobody").unwrap_err().code, 128);
