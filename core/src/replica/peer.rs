@@ -1,5 +1,8 @@
 //! The messages that members exchange. Raft's own messages are defined in [`raft`] and wrapped here.
 
+#[cfg(test)]
+mod tests;
+
 use alloc::vec::Vec;
 
 use bincode::{Decode, Encode};
