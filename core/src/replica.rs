@@ -64,9 +64,7 @@ mod waiting;
 
 pub use compactor::AutoCompaction;
 pub use handover::{Handover, HandoverReason};
-pub use peer::{
-    ChunkAck, ExtensionMessage, LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId,
-};
+pub use peer::{ChunkAck, LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId};
 pub use proposal::ttl_min;
 pub use snapshot::{TransferReport, TransferStage};
 pub use traffic::Traffic;
@@ -336,7 +334,6 @@ impl Replica {
         let earlier_outputs = out.len();
         match input {
             io::Input::Receive { from, message } => self.receive(from, message, out),
-            io::Input::ReceiveExtension { from, message } => self.receive_extension(from, message, out),
             io::Input::DiskMeasured(disk) => self.disk_measured(disk, out),
             io::Input::IndexMeasured(index) => self.space.index_measured(index),
             io::Input::LogMemoryChanged(bytes) => {
@@ -533,9 +530,7 @@ impl Replica {
     }
 
     fn receive(&mut self, from: NodeId, message: PeerMessage, out: &mut Vec<io::Output>) {
-        // Messages from a removed member are answered with `Removed`. That message itself gets no answer. Otherwise two
-        // removed members would reply to each other forever.
-        if message != PeerMessage::Removed && self.reject_removed(from, out) {
+        if message.needs_membership() && self.reject_removed(from, out) {
             return;
         }
         match message {
@@ -574,24 +569,19 @@ impl Replica {
                 self.on_snapshot_ack(from, snapshot, sequence.into(), installed, out);
             }
             PeerMessage::Removed => self.on_removed(out),
-        }
-    }
-
-    fn receive_extension(&mut self, from: NodeId, message: ExtensionMessage, out: &mut Vec<io::Output>) {
-        match message {
-            ExtensionMessage::WantLevel(level) => self.on_want_level(level),
-            ExtensionMessage::SnapshotWindow { snapshot, bytes } => self.on_snapshot_window(from, snapshot, bytes),
-            ExtensionMessage::SpaceReport(report) => self.on_space_report(from, report, out),
-            ExtensionMessage::SpaceVerdict(verdict) => self.on_space_verdict(from, verdict),
-            ExtensionMessage::Offer { offer, read } => self.on_offer(from, offer, read, out),
-            ExtensionMessage::SnapshotSaving(bytes) => self.on_snapshot_saving(from, bytes),
-            ExtensionMessage::Turn(message) => self.on_turn_message(from, message, out),
-            ExtensionMessage::Index(message) => self.on_index_message(from, message, out),
-            ExtensionMessage::Poll(message) => self.on_poll_message(from, message, out),
-            ExtensionMessage::Priority(message) => self.on_priority_message(from, message),
-            ExtensionMessage::Choked { streak } => self.on_choked(from, streak),
-            ExtensionMessage::Throughput { bytes_per_second } => self.on_throughput(from, bytes_per_second),
-            ExtensionMessage::RebuildForRoom { alarm, is_withdrawn } => self.on_rebuild_notice(alarm, is_withdrawn),
+            PeerMessage::WantLevel(level) => self.on_want_level(level),
+            PeerMessage::SnapshotWindow { snapshot, bytes } => self.on_snapshot_window(from, snapshot, bytes),
+            PeerMessage::SpaceReport(report) => self.on_space_report(from, report, out),
+            PeerMessage::SpaceVerdict(verdict) => self.on_space_verdict(from, verdict),
+            PeerMessage::Offer { offer, read } => self.on_offer(from, offer, read, out),
+            PeerMessage::SnapshotSaving(bytes) => self.on_snapshot_saving(from, bytes),
+            PeerMessage::Turn(message) => self.on_turn_message(from, message, out),
+            PeerMessage::Index(message) => self.on_index_message(from, message, out),
+            PeerMessage::Poll(message) => self.on_poll_message(from, message, out),
+            PeerMessage::Priority(message) => self.on_priority_message(from, message),
+            PeerMessage::Choked { streak } => self.on_choked(from, streak),
+            PeerMessage::Throughput { bytes_per_second } => self.on_throughput(from, bytes_per_second),
+            PeerMessage::RebuildForRoom { alarm, is_withdrawn } => self.on_rebuild_notice(alarm, is_withdrawn),
         }
     }
 

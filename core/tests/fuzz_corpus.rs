@@ -16,7 +16,7 @@ use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Re
 use quorate_core::format::codec;
 use quorate_core::format::wal::{Checkpoint, Segment};
 use quorate_core::operation::{Operation, Proposal};
-use quorate_core::replica::{ExtensionMessage, PeerMessage};
+use quorate_core::replica::PeerMessage;
 use quorate_core::request::*;
 use quorate_core::rng::Rng;
 use quorate_core::*;
@@ -150,9 +150,9 @@ fn peer() {
     let made = [
         PeerMessage::Forward { commands, hops: 1 },
         PeerMessage::Hashes { incarnation: Incarnation(2), hashes: Vec::new(), wants_reply: true },
+        PeerMessage::WantLevel(v2::LEVEL),
     ];
-    let mut made = Vec::from_iter(made.iter().map(|message| codec::encode(message).to_vec()));
-    made.push(ExtensionMessage::WantLevel(v2::LEVEL).to_frame().into());
+    let made = Vec::from_iter(made.iter().map(|message| codec::encode(message).to_vec()));
     run(fuzz::peer, &corpus("peer", made));
 }
 

@@ -4,7 +4,7 @@ use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::replica::io::Request;
-use quorate_core::replica::{Config, ExtensionMessage, PeerMessage};
+use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::{Member as Info, MemberChange};
 use quorate_core::{FeatureLevel, Incarnation, NodeId};
 
@@ -166,12 +166,4 @@ fn the_size_of_the_requests_that_wait_for_a_level_is_limited() {
     let ids = cluster.ask_all(asked, vec![long(); 3]);
     assert_eq!(cluster.answer(ids[1]), None);
     assert_eq!(cluster.answer(ids[2]), Some(&Err(Error::TooManyRequests)));
-}
-
-#[test]
-fn older_builds_cannot_mistake_a_request_for_a_level_for_another_message() {
-    let message = ExtensionMessage::WantLevel(FeatureLevel(4));
-    assert_eq!(message.to_frame()[1..], [0x80, 0, 4]);
-    assert!(codec::decode::<PeerMessage>(message.to_frame()).is_err());
-    assert_eq!(ExtensionMessage::from_frame(message.to_frame()), Some(message));
 }

@@ -107,7 +107,7 @@ fn a_write_during_a_transfer_gets_its_result_although_the_transfer_starts_over()
 #[test]
 fn a_follower_applies_the_entries_that_it_has_before_a_snapshot_replaces_them() {
     let (mut cluster, [leader, follower, _]) = elected();
-    cluster[leader].loses = |it| matches!(it, Output::SendExtension { .. });
+    cluster[leader].loses = |it| matches!(it, Output::Send { message: PeerMessage::Offer { .. }, .. });
     let request = cluster.ask(follower, put("k", "v"));
     cluster.deliver_unless(|(_, to), message| {
         to == follower && matches!(message, PeerMessage::Raft(Message { body: Body::Commit { .. }, .. }))

@@ -20,7 +20,8 @@ fn elected() -> Cluster {
 }
 
 /// A follower that loses these offers gets one chunk at a time.
-const WINDOW_OFFERS: support::Filter = |it| matches!(it, Output::SendExtension { .. });
+const WINDOW_OFFERS: support::Filter =
+    |it| matches!(it, Output::Send { message: PeerMessage::SnapshotWindow { .. }, .. });
 
 /// A put of its own key with 2 KiB.
 fn large_put(number: usize) -> Request {

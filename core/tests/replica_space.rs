@@ -175,7 +175,9 @@ fn a_snapshot_needs_room_only_for_its_compressed_size() {
 fn under_a_leader_of_an_earlier_release_a_member_continues_until_its_disk_is_full() {
     let mut cluster = elected(3);
     let (leader, short, _) = cluster.three();
-    cluster.lose(|output| matches!(output, Output::SendExtension { .. }));
+    cluster.lose(|output| {
+        matches!(output, Output::Send { message: PeerMessage::SpaceReport(_) | PeerMessage::SpaceVerdict(_), .. })
+    });
     for (room, refusal) in [(Room::Short, None), (Room::Full, Some(Error::Stopped)), (Room::Enough, None)] {
         measure(&mut cluster, short, room, 100);
         cluster.run(3 * SECOND);

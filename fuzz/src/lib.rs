@@ -13,7 +13,7 @@ use quorate_core::format::codec;
 use quorate_core::format::wal::{Checkpoint, Damage, LogContents, Recovery, SalvagedLog, Segment};
 use quorate_core::operation::Proposal;
 use quorate_core::replica::io::{Input, Output};
-use quorate_core::replica::{self, ExtensionMessage, PeerMessage, Replica};
+use quorate_core::replica::{self, PeerMessage, Replica};
 use quorate_core::{ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
 
 /// Treats `bytes` as a segment file, which must be read or reported as damaged.
@@ -88,8 +88,6 @@ fn read(file: &[u8]) -> Result<LogContents, Damage> {
 pub fn peer(bytes: &[u8]) {
     if let Ok(message) = codec::decode::<PeerMessage>(Bytes::copy_from_slice(bytes)) {
         assert_eq!(codec::decode_copying::<PeerMessage>(&codec::encode(&message)).as_ref(), Ok(&message));
-    } else if let Some(message) = ExtensionMessage::from_frame(Bytes::copy_from_slice(bytes)) {
-        assert_eq!(ExtensionMessage::from_frame(message.to_frame()), Some(message));
     }
 }
 
@@ -118,8 +116,8 @@ pub fn member(bytes: &[u8]) {
         if from != NodeId(1) {
             member.handle(now, Input::Receive { from, message }, &mut out);
             if kind & 0x40 != 0 {
-                let message = ExtensionMessage::WantLevel(FeatureLevel(u32::from((kind >> 2) & 0xf)));
-                member.handle(now, Input::ReceiveExtension { from, message }, &mut out);
+                let message = PeerMessage::WantLevel(FeatureLevel(u32::from((kind >> 2) & 0xf)));
+                member.handle(now, Input::Receive { from, message }, &mut out);
             }
         }
         let persisted = out.iter().filter_map(|output| match output {

@@ -29,11 +29,11 @@ const NEW_CLUSTER: FeatureLevel = FeatureLevel(0);
 const LONG_COMMANDS: FeatureLevel = FeatureLevel(2);
 /// The lowest feature level at which all members understand [`super::PeerMessage::FollowersReadIndex`].
 const FOLLOWERS_READ_INDEX: FeatureLevel = FeatureLevel(3);
-/// The lowest feature level at which all members understand [`super::ExtensionMessage::Offer`].
+/// The lowest feature level at which all members understand [`super::PeerMessage::Offer`].
 const OFFERS: FeatureLevel = FeatureLevel(5);
-/// The lowest feature level at which all members understand [`super::ExtensionMessage::Poll`].
+/// The lowest feature level at which all members understand [`super::PeerMessage::Poll`].
 const POLLS: FeatureLevel = FeatureLevel(8);
-/// The lowest feature level at which all members understand [`super::ExtensionMessage::Priority`].
+/// The lowest feature level at which all members understand [`super::PeerMessage::Priority`].
 const PRIORITIES: FeatureLevel = FeatureLevel(8);
 /// The highest level that a client's write can activate. Levels are cumulative, so this must stay below any level that
 /// only the operator may activate, such as one that changes the storage format.
@@ -123,17 +123,17 @@ impl ClusterLevel {
         self.active >= FOLLOWERS_READ_INDEX
     }
 
-    /// Returns whether this member may send [`super::ExtensionMessage::Offer`].
+    /// Returns whether this member may send [`super::PeerMessage::Offer`].
     pub(super) fn has_offers(&self) -> bool {
         self.active >= OFFERS
     }
 
-    /// Returns whether this member may send [`super::ExtensionMessage::Poll`].
+    /// Returns whether this member may send [`super::PeerMessage::Poll`].
     pub(super) fn has_polls(&self) -> bool {
         self.active >= POLLS
     }
 
-    /// Returns whether this member may send [`super::ExtensionMessage::Priority`].
+    /// Returns whether this member may send [`super::PeerMessage::Priority`].
     pub(super) fn has_priorities(&self) -> bool {
         self.active >= PRIORITIES
     }

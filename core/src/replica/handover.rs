@@ -17,7 +17,7 @@ use self::policy::Policy;
 pub use self::reason::{Handover, HandoverReason};
 use super::io::{Output, Response};
 use super::priority::{PriorityMessage, validity};
-use super::{Config, ExtensionMessage, Replica};
+use super::{Config, PeerMessage, Replica};
 use crate::error::Error;
 use crate::{Instant, NodeId, RequestId, raft};
 
@@ -117,7 +117,7 @@ impl Replica {
         }
     }
 
-    /// Handles [`ExtensionMessage::Priority`].
+    /// Handles [`PeerMessage::Priority`].
     pub(super) fn on_priority_message(&mut self, from: NodeId, message: PriorityMessage) {
         match (message, &mut self.leading) {
             (PriorityMessage::Volunteer(volunteer), Some(leading)) => {
@@ -128,12 +128,12 @@ impl Replica {
         }
     }
 
-    /// Handles [`ExtensionMessage::Choked`].
+    /// Handles [`PeerMessage::Choked`].
     pub(super) fn on_choked(&mut self, from: NodeId, streak: u32) {
         self.hear(from, News::Choked { streak });
     }
 
-    /// Handles [`ExtensionMessage::Throughput`].
+    /// Handles [`PeerMessage::Throughput`].
     pub(super) fn on_throughput(&mut self, from: NodeId, bytes_per_second: u64) {
         self.hear(from, News::Throughput(bytes_per_second));
     }
@@ -148,7 +148,7 @@ impl Replica {
         let Some(Decision { to, reason, news }) = question(&mut self.handovers.policy, &facts) else { return };
         reach!(LeaderWithoutState if self.is_state_lost());
         for Candidate { id, .. } in facts.candidates {
-            out.extend(news.iter().map(|news| Output::SendExtension { to: id, message: encode(*news) }));
+            out.extend(news.iter().map(|news| Output::Send { to: id, message: encode(*news) }));
         }
         if reason.is_fault() {
             self.pace.resign(self.now, self.config.raft.election_timeout);
@@ -199,10 +199,10 @@ impl Replica {
     }
 }
 
-fn encode(news: News) -> ExtensionMessage {
+fn encode(news: News) -> PeerMessage {
     match news {
-        News::Yielded { to, count } => ExtensionMessage::Priority(PriorityMessage::Yielding { to, count }),
-        News::Choked { streak } => ExtensionMessage::Choked { streak },
-        News::Throughput(bytes_per_second) => ExtensionMessage::Throughput { bytes_per_second },
+        News::Yielded { to, count } => PeerMessage::Priority(PriorityMessage::Yielding { to, count }),
+        News::Choked { streak } => PeerMessage::Choked { streak },
+        News::Throughput(bytes_per_second) => PeerMessage::Throughput { bytes_per_second },
     }
 }

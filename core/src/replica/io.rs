@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 #[cfg(doc)]
 use super::Replica;
-use super::{ExtensionMessage, PeerMessage, SnapshotId, TransferReport};
+use super::{PeerMessage, SnapshotId, TransferReport};
 use crate::auth::Author;
 use crate::entry::{Entry, Record};
 use crate::error::Error;
@@ -70,13 +70,6 @@ pub enum Input {
         from: NodeId,
         /// The message.
         message: PeerMessage,
-    },
-    /// An [`ExtensionMessage`] arrived from a peer.
-    ReceiveExtension {
-        /// The sender.
-        from: NodeId,
-        /// The message.
-        message: ExtensionMessage,
     },
     /// A peer opened a stream to this member.
     PeerConnected {
@@ -187,13 +180,6 @@ pub enum Output {
         to: NodeId,
         /// The message. See [`PeerMessage::is_bulk`] for how to send large messages.
         message: PeerMessage,
-    },
-    /// Send an [`ExtensionMessage`] to a peer, at most once. The driver may delay or drop it.
-    SendExtension {
-        /// The receiver.
-        to: NodeId,
-        /// The message.
-        message: ExtensionMessage,
     },
     /// Write records durably, in the order of `write`, and then report [`Input::Persisted`].
     Persist {

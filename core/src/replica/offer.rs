@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::io::Output;
 use super::observer::Observation;
-use super::{ExtensionMessage, Replica};
+use super::{PeerMessage, Replica};
 use crate::command::Origin;
 use crate::raft::{self, offer::Offer};
 use crate::{BootId, LogIndex, NodeId};
@@ -60,10 +60,10 @@ impl Replica {
 
     pub(super) fn send_offer(&mut self, to: NodeId, offer: Offer, read: Option<u64>, out: &mut Vec<Output>) {
         self.notify(Observation::Offered { to, offer, answers_read: read.is_some() });
-        out.push(Output::SendExtension { to, message: ExtensionMessage::Offer { offer, read } });
+        out.push(Output::Send { to, message: PeerMessage::Offer { offer, read } });
     }
 
-    /// Handles [`ExtensionMessage::Offer`]. Ignores offers to earlier processes of this member. (F4)
+    /// Handles [`PeerMessage::Offer`]. Ignores offers to earlier processes of this member. (F4)
     pub(super) fn on_offer(&mut self, from: NodeId, offer: Offer, read: Option<u64>, out: &mut Vec<Output>) {
         if offer.boot_id != self.config.boot_id() {
             return;

@@ -1,23 +1,22 @@
 //! The messages that members exchange. Raft's own messages are defined in [`raft`] and wrapped here.
 
+mod encoding;
 #[cfg(test)]
 mod tests;
 
 use alloc::vec::Vec;
 
 use bincode::{Decode, Encode};
-use bytes::Bytes;
 
 use super::space::{SpaceReport, SpaceVerdict};
 use crate::blob::Source;
 use crate::entry::Configuration;
-use crate::format::codec;
 use crate::request::Alarm;
 use crate::{Blob, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Term, Ttl, raft};
 
-/// A message from one member to another. It can be lost, duplicated or reordered.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[bincode(decode_context = "Source")]
+/// A message from one member to another. It can be lost, duplicated or reordered. A build that does not know a message
+/// logs a warning and drops it.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
     /// A Raft message.
     Raft(raft::Message),
@@ -101,33 +100,6 @@ pub enum PeerMessage {
         /// The incarnation of the sender's disk. The sender must be in state [`crate::entry::RecoveryState::Normal`].
         incarnation: Incarnation,
     },
-}
-
-impl PeerMessage {
-    /// Returns whether the message may be large and is not urgent. The driver sends such messages separately, so that
-    /// they do not delay other messages.
-    ///
-    /// Appends are not among them, because the leader resends an append that a heartbeat has overtaken.
-    /// [`super::Replica::takes_bulk_stream`] keeps them from delaying all heartbeats on a slow link.
-    #[must_use]
-    pub fn is_bulk(&self) -> bool {
-        matches!(self, Self::Snapshot(_) | Self::Forward { .. })
-    }
-
-    /// Returns whether `frame` is a [`Self::LeaderRequest`] or a [`Self::LeaderReply`]. The transport keeps these apart
-    /// from large frames, so that leases are renewed even if entries are stuck.
-    #[must_use]
-    pub fn is_for_leases(frame: &[u8]) -> bool {
-        // The first byte is the version of the encoding.
-        matches!(frame.get(1), Some(4 | 5))
-    }
-}
-
-/// A message between members that is newer than the released [`PeerMessage`]. A build that does not know it logs a
-/// warning and drops it.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
-pub enum ExtensionMessage {
     /// Asks the leader to raise the cluster to this feature level.
     WantLevel(FeatureLevel),
     /// Allows the leader to send further chunks of a snapshot before the earlier ones are acknowledged.
@@ -177,20 +149,34 @@ pub enum ExtensionMessage {
     },
 }
 
-impl ExtensionMessage {
-    /// Starts the frame, where a [`PeerMessage`] has the number of its variant.
-    const TAG: u32 = 128;
-
-    /// Returns the frame that carries this message.
+impl PeerMessage {
+    /// Returns whether the message may be large and is not urgent. The driver sends such messages separately, so that
+    /// they do not delay other messages.
+    ///
+    /// Appends are not among them, because the leader resends an append that a heartbeat has overtaken.
+    /// [`super::Replica::takes_bulk_stream`] keeps them from delaying all heartbeats on a slow link.
     #[must_use]
-    pub fn to_frame(&self) -> Bytes {
-        codec::encode(&(Self::TAG, self)).into()
+    pub fn is_bulk(&self) -> bool {
+        matches!(self, Self::Snapshot(_) | Self::Forward { .. })
     }
 
-    /// Returns the message in `frame`, or `None` if the frame holds anything else.
+    /// Returns whether a removed sender gets [`Self::Removed`] in reply, and its message is dropped. That excludes
+    /// `Removed` itself, because two removed members would otherwise reply to each other forever.
     #[must_use]
-    pub fn from_frame(frame: Bytes) -> Option<Self> {
-        codec::decode::<(u32, Self)>(frame).ok().filter(|(tag, _)| *tag == Self::TAG).map(|(_, message)| message)
+    pub fn needs_membership(&self) -> bool {
+        matches!(
+            self,
+            Self::Raft(_)
+                | Self::Forward { .. }
+                | Self::ReadIndex { .. }
+                | Self::FollowersReadIndex { .. }
+                | Self::ReadIndexReply { .. }
+                | Self::LeaderRequest { .. }
+                | Self::LeaderReply { .. }
+                | Self::Hashes { .. }
+                | Self::Snapshot(_)
+                | Self::SnapshotAck { .. }
+        )
     }
 }
 

@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 
 use super::io::Output;
 use super::observer::Observation;
-use super::{ExtensionMessage, Replica};
+use super::{PeerMessage, Replica};
 use crate::load::Load;
 use crate::raft::poll::{Ballot, Claim};
 use crate::{BootId, Instant, NodeId};
@@ -99,7 +99,7 @@ impl Replica {
         true
     }
 
-    /// Handles [`ExtensionMessage::Poll`].
+    /// Handles [`PeerMessage::Poll`].
     pub(super) fn on_poll_message(&mut self, from: NodeId, message: PollMessage, out: &mut Vec<Output>) {
         if self.reject_removed(from, out) {
             return;
@@ -155,5 +155,5 @@ impl Replica {
 }
 
 fn send(to: NodeId, message: PollMessage, out: &mut Vec<Output>) {
-    out.push(Output::SendExtension { to, message: ExtensionMessage::Poll(message) });
+    out.push(Output::Send { to, message: PeerMessage::Poll(message) });
 }

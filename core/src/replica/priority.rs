@@ -13,7 +13,7 @@ use bincode::{Decode, Encode};
 
 pub(super) use self::volunteers::{Offer, Volunteers};
 use super::io::Output;
-use super::{ExtensionMessage, Replica};
+use super::{PeerMessage, Replica};
 use crate::{Instant, NodeId};
 
 /// A message about priorities.
@@ -100,10 +100,7 @@ impl Replica {
             && let Some(volunteer) = self.candidacy.pass(self.now, linked, self.config.raft.election_timeout)
             && self.level.has_priorities()
         {
-            out.push(Output::SendExtension {
-                to,
-                message: ExtensionMessage::Priority(PriorityMessage::Volunteer(volunteer)),
-            });
+            out.push(Output::Send { to, message: PeerMessage::Priority(PriorityMessage::Volunteer(volunteer)) });
         }
     }
 

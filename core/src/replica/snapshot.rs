@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::io::Output;
-use super::{ChunkAck, ExtensionMessage, PeerMessage, Replica, SnapshotChunk, SnapshotId, raft};
+use super::{ChunkAck, PeerMessage, Replica, SnapshotChunk, SnapshotId, raft};
 use crate::entry::{Configuration, RecoveryState};
 use crate::{Blob, Generation, Instant, LogIndex, NodeId, Term};
 
@@ -100,8 +100,8 @@ impl SnapshotReceiver {
     fn acknowledge(&self, sequence: u64, window_bytes: u64, out: &mut Vec<Output>) {
         let (to, snapshot) = (self.from, self.id);
         if self.stored == 1 {
-            let message = ExtensionMessage::SnapshotWindow { snapshot, bytes: window_bytes };
-            out.push(Output::SendExtension { to, message });
+            let message = PeerMessage::SnapshotWindow { snapshot, bytes: window_bytes };
+            out.push(Output::Send { to, message });
         }
         out.push(Output::Send { to, message: PeerMessage::SnapshotAck { snapshot, sequence, installed: None } });
     }

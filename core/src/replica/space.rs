@@ -188,7 +188,7 @@ impl Replica {
         }
     }
 
-    /// Handles [`super::ExtensionMessage::Index`].
+    /// Handles [`super::PeerMessage::Index`].
     pub(super) fn on_index_message(&mut self, from: NodeId, message: IndexMessage, out: &mut Vec<Output>) {
         match message {
             IndexMessage::Size(bytes) => self.on_index_size(from, bytes),

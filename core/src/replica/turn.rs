@@ -10,7 +10,7 @@ use core::time::Duration;
 use bincode::{Decode, Encode};
 
 use super::io::Output;
-use super::{ExtensionMessage, Replica};
+use super::{PeerMessage, Replica};
 use crate::{Instant, NodeId};
 
 /// A grant lasts for an election timeout, but at least this long, so that it spans several measurements.
@@ -46,17 +46,17 @@ impl Replica {
 
     pub(super) fn request_turn(&mut self, out: &mut Vec<Output>) {
         if let Some(to) = self.remote_leader() {
-            out.push(Output::SendExtension { to, message: ExtensionMessage::Turn(TurnMessage::Request(self.now.0)) });
+            out.push(Output::Send { to, message: PeerMessage::Turn(TurnMessage::Request(self.now.0)) });
         } else if self.grant_turn(self.member) {
             self.turn.until = self.now + self.grant_time();
         }
     }
 
-    /// Handles [`ExtensionMessage::Turn`].
+    /// Handles [`PeerMessage::Turn`].
     pub(super) fn on_turn_message(&mut self, from: NodeId, message: TurnMessage, out: &mut Vec<Output>) {
         match message {
             TurnMessage::Request(at) if self.raft.match_index(from).is_some() && self.grant_turn(from) => {
-                out.push(Output::SendExtension { to: from, message: ExtensionMessage::Turn(TurnMessage::Grant(at)) });
+                out.push(Output::Send { to: from, message: PeerMessage::Turn(TurnMessage::Grant(at)) });
             }
             // A time in the future belongs to an earlier process of this member.
             TurnMessage::Grant(at) if Instant(at) <= self.now => {

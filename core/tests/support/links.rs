@@ -23,7 +23,7 @@ pub(crate) struct Links {
 }
 
 pub(crate) fn is_message(output: &Output) -> bool {
-    matches!(output, Output::Send { .. } | Output::SendExtension { .. })
+    matches!(output, Output::Send { .. })
 }
 
 impl Links {
@@ -31,13 +31,8 @@ impl Links {
     pub(crate) fn carry(&mut self, cluster: &mut Cluster, from: NodeId, span: Duration) {
         let (messages, others): (Vec<_>, Vec<_>) = cluster[from].held.drain(..).partition(is_message);
         for output in messages {
-            let (to, is_bulk, bytes) = match &output {
-                Output::Send { to, message } => {
-                    (*to, cluster[from].replica.takes_bulk_stream(*to, message), codec::encode(message).len())
-                }
-                Output::SendExtension { to, message } => (*to, false, message.to_frame().len()),
-                _ => unreachable!("it is a message"),
-            };
+            let Output::Send { to, ref message } = output else { unreachable!("it is a message") };
+            let (is_bulk, bytes) = (cluster[from].replica.takes_bulk_stream(to, message), codec::encode(message).len());
             if !self.broken.contains(&(from, to)) {
                 self.queues.entry((from, to, is_bulk)).or_default().push_back((output, bytes));
             }

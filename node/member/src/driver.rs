@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::format::codec;
 use quorate_core::replica::io::{Input, Output, Request};
-use quorate_core::replica::{ExtensionMessage, PeerMessage, Replica};
+use quorate_core::replica::{PeerMessage, Replica};
 use quorate_core::{Instant, NodeId, RequestId};
 
 use crate::lifecycle::{Gate, Lifecycle, START_READ};
@@ -122,12 +122,7 @@ impl Driver {
                     Ok(message) => {
                         self.replica.handle(now, Input::Receive { from, message }, &mut self.outputs);
                     }
-                    Err(error) => match ExtensionMessage::from_frame(bytes) {
-                        Some(message) => {
-                            self.replica.handle(now, Input::ReceiveExtension { from, message }, &mut self.outputs)
-                        }
-                        None => effects.malformed.push((from, error)),
-                    },
+                    Err(error) => effects.malformed.push((from, error)),
                 },
             }
         }

@@ -50,8 +50,6 @@ pub(crate) enum Effect<M: Machine> {
     Persist(WriteId, Vec<Record>),
     /// Passes an input to the member itself.
     Report(M::Input),
-    /// Passes an input to a peer, ahead of the queued messages.
-    Notify(NodeId, M::Input),
 }
 
 /// A state machine with its disk, and the faults that a test has given it. It dereferences to the state machine.
@@ -180,7 +178,6 @@ impl<M: Machine> Cluster<M> {
                 if member.slow_disk { None } else { Some((at, member.sync(usize::MAX)?)) }
             }
             Effect::Report(input) => Some((at, input)),
-            Effect::Notify(to, input) => self.is_linked(at, to).then_some((to, input)),
         }
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::format::codec;
 use quorate_core::raft::{Body, Message};
-use quorate_core::replica::{ExtensionMessage, PeerMessage, SnapshotChunk};
+use quorate_core::replica::{PeerMessage, SnapshotChunk};
 
 /// The maximum size of a frame that carries no entries, commands, hashes or rows.
 const SHORT_BYTES_MAX: usize = 64;
@@ -62,9 +62,7 @@ pub(crate) fn describe(bytes: &Bytes) -> String {
             text.truncate(300);
             text
         }
-        Err(error) => {
-            ExtensionMessage::from_frame(bytes.clone()).map_or_else(|| error.to_string(), |it| format!("{it:?}"))
-        }
+        Err(error) => error.to_string(),
     }
 }
 

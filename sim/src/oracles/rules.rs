@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_core::replica::io::Input;
 use quorate_core::replica::observer::{Observation, Observer};
-use quorate_core::replica::{ExtensionMessage, Replica};
+use quorate_core::replica::{PeerMessage, Replica};
 use quorate_core::rng::Rng;
 use quorate_core::store::LeaseRecord;
 use quorate_core::{Instant, LogIndex};
@@ -181,7 +181,7 @@ impl Observer for Checker {
         let Some((raft, replica)) = &mut self.rules else { return };
         let result = match observation {
             Observation::Input(input) => {
-                if let Input::ReceiveExtension { from, message: ExtensionMessage::Offer { offer, .. } } = *input
+                if let Input::Receive { from, message: PeerMessage::Offer { offer, .. } } = *input
                     && offer.boot_id == member.config().boot_id()
                 {
                     raft.observe_offer(member.raft(), from, offer);

@@ -13,7 +13,7 @@ use crate::operation::Operation;
 use crate::replica::client_write::ClientWrite;
 use crate::replica::io::Output;
 use crate::replica::queue::{Queue, WAITING_BYTES_MAX, Write};
-use crate::replica::{ExtensionMessage, Replica};
+use crate::replica::{PeerMessage, Replica};
 use crate::{FeatureLevel, Instant};
 
 /// The requests that wait for one level.
@@ -84,7 +84,7 @@ impl Replica {
             if parked.ask_at <= self.now {
                 (parked.ask_at, parked.pause) = (self.now + parked.pause, parked.pause * 2);
                 match self.remote_leader() {
-                    Some(to) => out.push(Output::SendExtension { to, message: ExtensionMessage::WantLevel(level) }),
+                    Some(to) => out.push(Output::Send { to, message: PeerMessage::WantLevel(level) }),
                     None => self.on_want_level(level),
                 }
             }

@@ -3,10 +3,13 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::*;
+use bytes::Bytes;
+
+use super::PeerMessage;
+use crate::format::codec;
 
 /// Messages in hexadecimal, without the version byte, and their debug output.
-const SHORT_TAGS: [(&str, &str); 11] = [
+const GOLDEN: [(&str, &str); 34] = [
     (
         "00 02 03 01 00",
         "Raft(Message { term: Term(2), incarnation: Incarnation(3), is_normal: true, body: BootstrapQuery })",
@@ -36,9 +39,6 @@ const SHORT_TAGS: [(&str, &str); 11] = [
         "0a 05 06 02 03",
         "FollowersReadIndex { read: 5, boot_id: Incarnation(6), term: Term(2), incarnation: Incarnation(3) }",
     ),
-];
-
-const LONG_TAGS: [(&str, &str); 23] = [
     ("80 00 04", "WantLevel(FeatureLevel(4))"),
     (
         "80 01 010602 fb2c01",
@@ -90,12 +90,15 @@ fn frame(hex: &str) -> Bytes {
 
 #[test]
 fn messages_keep_their_bytes() {
-    for (hex, text) in SHORT_TAGS {
+    for (hex, text) in GOLDEN {
         let message: PeerMessage = codec::decode(frame(hex)).expect(text);
         assert_eq!((format!("{message:?}"), codec::encode(&message).0), (text.into(), frame(hex)));
     }
-    for (hex, text) in LONG_TAGS {
-        let message = ExtensionMessage::from_frame(frame(hex)).expect(text);
-        assert_eq!((format!("{message:?}"), message.to_frame()), (text.into(), frame(hex)));
+}
+
+#[test]
+fn unknown_tags_and_incomplete_messages_are_refused() {
+    for hex in ["0b", "7f", "80", "80 0d", "80 00", "81 00 04"] {
+        assert!(codec::decode::<PeerMessage>(frame(hex)).is_err(), "{hex}");
     }
 }

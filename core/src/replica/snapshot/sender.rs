@@ -200,7 +200,7 @@ impl Replica {
         sender.advance(to, self.now, out);
     }
 
-    /// Handles [`crate::replica::ExtensionMessage::SnapshotWindow`].
+    /// Handles [`crate::replica::PeerMessage::SnapshotWindow`].
     pub(in crate::replica) fn on_snapshot_window(&mut self, from: NodeId, snapshot: SnapshotId, bytes: u64) {
         let bytes = bytes.min(self.snapshot_window_bytes);
         let Some(leading) = &mut self.leading else { return };

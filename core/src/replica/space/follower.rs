@@ -8,7 +8,7 @@ use super::state::Way;
 use super::{IndexMessage, Room, Space, SpaceReport, SpaceVerdict, State};
 use crate::entry::RecoveryState;
 use crate::replica::io::Output;
-use crate::replica::{ExtensionMessage, Replica};
+use crate::replica::{PeerMessage, Replica};
 use crate::{Instant, NodeId};
 
 /// If the leader does not answer, the pause between reports is one part in this many of its silence, up to the limit below.
@@ -110,7 +110,7 @@ impl Space {
 }
 
 impl Replica {
-    /// Handles [`ExtensionMessage::SpaceVerdict`].
+    /// Handles [`PeerMessage::SpaceVerdict`].
     pub(in crate::replica) fn on_space_verdict(&mut self, from: NodeId, verdict: SpaceVerdict) {
         if self.remote_leader() == Some(from) {
             self.space.verdict = Some((verdict, self.now + self.space_ttl()));
@@ -121,7 +121,7 @@ impl Replica {
         }
     }
 
-    /// Handles [`ExtensionMessage::SnapshotSaving`].
+    /// Handles [`PeerMessage::SnapshotSaving`].
     pub(in crate::replica) fn on_snapshot_saving(&mut self, from: NodeId, bytes: u64) {
         if self.remote_leader() == Some(from) {
             self.space.follower.sizes.saved_bytes = bytes;
@@ -233,7 +233,7 @@ impl Replica {
             repeat_at: self.now + backoff.min(REPORT_INTERVAL_MAX).max(self.config.raft.heartbeat),
             unanswered_since: earlier.and_then(|earlier| earlier.unanswered_since).or(Some(self.now)),
         });
-        out.push(Output::SendExtension { to: leader, message: ExtensionMessage::SpaceReport(report) });
+        out.push(Output::Send { to: leader, message: PeerMessage::SpaceReport(report) });
     }
 
     /// Lets a full member ask for a snapshot, or for the size that it needs to choose its way.
@@ -246,6 +246,6 @@ impl Replica {
             State::Fetching => IndexMessage::WantSnapshot,
             _ => IndexMessage::WantSize,
         };
-        out.push(Output::SendExtension { to: leader, message: ExtensionMessage::Index(request) });
+        out.push(Output::Send { to: leader, message: PeerMessage::Index(request) });
     }
 }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::{Follower, IndexMessage, Room, SpaceReport, SpaceVerdict};
 use crate::entry::COMPRESSED_TABLES;
 use crate::replica::io::Output;
-use crate::replica::{ExtensionMessage, Replica};
+use crate::replica::{PeerMessage, Replica};
 use crate::{Instant, NodeId};
 
 /// The followers that lack room.
@@ -42,7 +42,7 @@ impl Reports {
 }
 
 impl Replica {
-    /// Handles [`ExtensionMessage::SpaceReport`].
+    /// Handles [`PeerMessage::SpaceReport`].
     pub(in crate::replica) fn on_space_report(&mut self, from: NodeId, report: SpaceReport, out: &mut Vec<Output>) {
         let expiry = self.now + self.space_ttl();
         let Some(leading) = self.leading.as_mut().filter(|_| self.raft.match_index(from).is_some()) else { return };
@@ -124,15 +124,15 @@ impl Replica {
 
     fn send_verdict(&self, to: NodeId, out: &mut Vec<Output>) {
         if self.level.active() >= COMPRESSED_TABLES {
-            let message = ExtensionMessage::SnapshotSaving(self.space.own.disk.saved_bytes);
-            out.push(Output::SendExtension { to, message });
+            let message = PeerMessage::SnapshotSaving(self.space.own.disk.saved_bytes);
+            out.push(Output::Send { to, message });
         }
-        out.push(Output::SendExtension { to, message: ExtensionMessage::SpaceVerdict(self.verdict()) });
+        out.push(Output::Send { to, message: PeerMessage::SpaceVerdict(self.verdict()) });
     }
 
     pub(super) fn send_index_size(&self, to: NodeId, out: &mut Vec<Output>) {
         if let Some(index) = self.space.own.index.filter(|_| self.leads()) {
-            out.push(Output::SendExtension { to, message: ExtensionMessage::Index(IndexMessage::Size(index.bytes)) });
+            out.push(Output::Send { to, message: PeerMessage::Index(IndexMessage::Size(index.bytes)) });
         }
     }
 }

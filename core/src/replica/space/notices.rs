@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use crate::Instant;
 use crate::replica::io::Output;
-use crate::replica::{ExtensionMessage, Replica};
+use crate::replica::{PeerMessage, Replica};
 use crate::request::Alarm;
 
 /// A notice is kept this long for an alarm that is not active. An alarm that a failed leader has proposed commits by then.
@@ -24,7 +24,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Notices {
     by_alarm: BTreeMap<Alarm, Notice>,
     /// The messages that this member is repeating. A change is sent without delay.
-    messages: Vec<ExtensionMessage>,
+    messages: Vec<PeerMessage>,
     /// The time at which this member repeats its notices.
     next_send: Instant,
     /// The pause that ends at `next_send`.
@@ -57,7 +57,7 @@ impl Replica {
         self.space.notices.by_alarm.get(&alarm).is_some_and(|notice| !notice.is_withdrawn)
     }
 
-    /// Handles [`ExtensionMessage::RebuildForRoom`].
+    /// Handles [`PeerMessage::RebuildForRoom`].
     pub(in crate::replica) fn on_rebuild_notice(&mut self, alarm: Alarm, is_withdrawn: bool) {
         self.space.notices.record(self.now, alarm, is_withdrawn);
     }
@@ -82,14 +82,14 @@ impl Replica {
         for (&alarm, notice) in &mut self.space.notices.by_alarm {
             if self.exclusion.alarms().contains(&alarm) || (has_own && alarm == own) {
                 notice.expiry = now + LIFETIME;
-                messages.push(ExtensionMessage::RebuildForRoom { alarm, is_withdrawn: notice.is_withdrawn });
+                messages.push(PeerMessage::RebuildForRoom { alarm, is_withdrawn: notice.is_withdrawn });
             }
         }
         self.space.notices.by_alarm.retain(|_, notice| now < notice.expiry);
         self.send_rebuild_notices(messages, out);
     }
 
-    fn send_rebuild_notices(&mut self, messages: Vec<ExtensionMessage>, out: &mut Vec<Output>) {
+    fn send_rebuild_notices(&mut self, messages: Vec<PeerMessage>, out: &mut Vec<Output>) {
         if messages != self.space.notices.messages {
             self.space.notices.hurry(self.now);
         }
@@ -97,7 +97,7 @@ impl Replica {
             return;
         }
         for to in self.peers() {
-            out.extend(messages.iter().map(|message| Output::SendExtension { to, message: message.clone() }));
+            out.extend(messages.iter().map(|message| Output::Send { to, message: message.clone() }));
         }
         let pause = (2 * self.space.notices.pause).max(self.renewal_interval()).min(PAUSE_MAX);
         let notices = &mut self.space.notices;

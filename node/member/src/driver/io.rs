@@ -76,9 +76,6 @@ impl Effects {
                 let bulk = replica.takes_bulk_stream(to, &message);
                 self.frames.push(Frame { to, bytes: codec::encode(&message).into(), bulk });
             }
-            Output::SendExtension { to, message } => {
-                self.frames.push(Frame { to, bytes: message.to_frame(), bulk: false })
-            }
             Output::Persist { write, records } => {
                 self.records.extend(records);
                 self.persist_through = Some(write);

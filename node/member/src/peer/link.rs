@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use quorate_core::NodeId;
 use quorate_core::raft::succession::Streams;
-use quorate_core::replica::{ExtensionMessage, PeerMessage};
+use quorate_core::replica::PeerMessage;
 
 use self::pace::Pace;
 use self::redial::Redial;
@@ -263,5 +263,5 @@ impl Link {
 }
 
 fn is_snapshot_window(frame: &Frame) -> bool {
-    matches!(ExtensionMessage::from_frame(frame.bytes.clone()), Some(ExtensionMessage::SnapshotWindow { .. }))
+    matches!(quorate_core::format::codec::decode(frame.bytes.clone()), Ok(PeerMessage::SnapshotWindow { .. }))
 }

@@ -445,7 +445,6 @@ impl<'a> Run<'a> {
             let (route, event) = match output {
                 Output::Changed(_) | Output::Respond { .. } => continue,
                 Output::Send { to, message } => send(to, Input::Receive { from, message }),
-                Output::SendExtension { to, message } => send(to, Input::ReceiveExtension { from, message }),
                 Output::Persist { .. } => (Route(at, at, Kind::Sync), Event::Work(output)),
                 _ => (Route(at, at, Kind::Apply), Event::Work(output)),
             };

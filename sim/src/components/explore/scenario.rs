@@ -3,9 +3,9 @@
 use std::fmt;
 
 use quorate_core::raft::Body;
+use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::Input;
 use quorate_core::replica::poll::{PollBody, PollMessage};
-use quorate_core::replica::{ExtensionMessage, PeerMessage};
 
 use crate::plan::words::words;
 
@@ -47,11 +47,10 @@ impl Kind {
                 _ => Self::Message,
             },
             Input::Receive { message: PeerMessage::Forward { .. }, .. } => Self::Forward,
-            Input::ReceiveExtension { message: ExtensionMessage::Offer { .. }, .. } => Self::Offer,
-            Input::ReceiveExtension {
-                message: ExtensionMessage::Poll(PollMessage { body: PollBody::Ballot(_), .. }),
-                ..
-            } => Self::Ballot,
+            Input::Receive { message: PeerMessage::Offer { .. }, .. } => Self::Offer,
+            Input::Receive { message: PeerMessage::Poll(PollMessage { body: PollBody::Ballot(_), .. }), .. } => {
+                Self::Ballot
+            }
             _ => Self::Message,
         }
     }

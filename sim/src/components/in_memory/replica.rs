@@ -155,9 +155,6 @@ impl Machine for Process {
     fn execute(&mut self, output: Output, log: &Recovered) -> Effect<Self> {
         match output {
             Output::Send { to, message } => return Effect::Send(to, message),
-            Output::SendExtension { to, message } => {
-                return Effect::Notify(to, Input::ReceiveExtension { from: self.id(), message });
-            }
             Output::Persist { write, records } => return Effect::Persist(write, records),
             Output::ReadLog(read) => {
                 let entries = log.entries.iter().filter(|it| (read.first..=read.last).contains(&it.index));

@@ -3,8 +3,8 @@
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::raft::Body;
+use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Input, Output, Request};
-use quorate_core::replica::{ExtensionMessage, PeerMessage};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, Instant, NodeId, v2};
@@ -99,7 +99,7 @@ pub(super) fn upgrade(rng: &mut Rng) -> Outcome {
     let (delay, changes_term) = one_of(rng, &[(SECOND - NANO, false), (SECOND, false), (SECOND - NANO, true)]);
     cluster.appoint(TWO)?;
     cluster[TWO].holds = |it| HEARTBEATS(it) && matches!(it, Output::Send { to: THREE, .. });
-    cluster.step(TWO, Input::ReceiveExtension { from: ONE, message: ExtensionMessage::WantLevel(v2::LEVEL) });
+    cluster.step(TWO, Input::Receive { from: ONE, message: PeerMessage::WantLevel(v2::LEVEL) });
     if changes_term {
         cluster.appoint(ONE)?;
         cluster.appoint(TWO)?;

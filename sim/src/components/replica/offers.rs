@@ -1,7 +1,7 @@
 //! Early commits, and the number of round trips of a call. (`docs/internals/early-commit.md`)
 
 use quorate_core::command::Command;
-use quorate_core::replica::ExtensionMessage;
+use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::request::MemberChange;
 use quorate_core::rng::Rng;
@@ -12,24 +12,18 @@ use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command};
 use crate::components::in_memory::replica::{APPLIES, Cluster, Filter};
 
-const OFFERS: Filter = |it| matches!(it, Output::SendExtension { message: ExtensionMessage::Offer { .. }, .. });
+const OFFERS: Filter = |it| matches!(it, Output::Send { message: PeerMessage::Offer { .. }, .. });
 pub(super) const DONE: Option<Result<(), quorate_core::error::Error>> = Some(Ok(()));
 
 fn three(rng: &mut Rng) -> Cluster {
     Cluster::elect(3, SECOND, rng, |_, _| {})
 }
 
-/// Lets half a round trip pass, and delivers the messages that were in flight. Members must hold their extension messages.
+/// Lets half a round trip pass, and delivers the messages that were in flight.
 pub(super) fn hop(cluster: &mut Cluster) {
     cluster.now = cluster.now + 2 * MILLI;
     let mut arrivals =
         Vec::from_iter(cluster.messages.drain(..).map(|(from, to, message)| (to, Input::Receive { from, message })));
-    for (&from, member) in &mut cluster.members {
-        for output in member.held.drain(..) {
-            let Output::SendExtension { to, message } = output else { unreachable!("only extensions are held") };
-            arrivals.push((to, Input::ReceiveExtension { from, message }));
-        }
-    }
     arrivals.retain(|(to, _)| !cluster.cut_off.contains(to));
     arrivals.into_iter().for_each(|(to, input)| cluster.step(to, input));
 }
@@ -37,7 +31,6 @@ pub(super) fn hop(cluster: &mut Cluster) {
 /// Under a light load, each put and each read takes one round trip, whichever calls are in flight.
 pub(super) fn round_trip(rng: &mut Rng) -> Outcome {
     let mut cluster = three(rng);
-    cluster[ONE].holds = OFFERS;
     let mut previous: Option<(NodeId, RequestId)> = None;
     for _ in 0..40 {
         let (at, request) = (any_member(rng, 3), if rng.chance(1, 2) { command(put(1)) } else { Request::ReadIndex });

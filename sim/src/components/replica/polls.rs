@@ -1,6 +1,6 @@
 //! The time and the messages that reads take with more than three voters. (`docs/internals/polls.md`)
 
-use quorate_core::replica::ExtensionMessage;
+use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Output, Request};
 use quorate_core::replica::poll::{PollBody, PollMessage};
 use quorate_core::rng::Rng;
@@ -12,9 +12,9 @@ use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{SECOND, command};
 use crate::components::in_memory::replica::{Cluster, Filter, NOTHING};
 
-const POLLS: Filter = |it| matches!(it, Output::SendExtension { message: ExtensionMessage::Poll(_), .. });
+const POLLS: Filter = |it| matches!(it, Output::Send { message: PeerMessage::Poll(_), .. });
 const WANTED_BALLOTS: Filter = |it| {
-    let Output::SendExtension { message: ExtensionMessage::Poll(message), .. } = it else { return false };
+    let Output::Send { message: PeerMessage::Poll(message), .. } = it else { return false };
     matches!(message, PollMessage { body: PollBody::WantBallot, .. })
 };
 
@@ -24,7 +24,6 @@ pub(super) fn round_trip(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(size, SECOND, rng, |_, _| {});
     let running = size - rng.below(size.div_ceil(2));
     cluster.cut_off.extend((running + 1..=size).map(NodeId));
-    cluster.members.values_mut().for_each(|member| member.holds = POLLS);
     for _ in 0..20 {
         cluster.ask(any_member(rng, running), command(put(1)));
         (0..rng.below(3)).for_each(|_| hop(&mut cluster));

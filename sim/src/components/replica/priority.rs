@@ -112,7 +112,7 @@ pub(super) fn health(rng: &mut Rng) -> Outcome {
 pub(super) fn late_volunteer(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(3, SECOND, rng, |_, _| {});
     prefer(&mut cluster, TWO, 1);
-    cluster[TWO].holds = |it| matches!(it, Output::SendExtension { .. });
+    cluster[TWO].holds = |it| matches!(it, Output::Send { message: PeerMessage::Priority(_), .. });
     cluster.run(25 * SECOND);
     require!(!cluster[TWO].held.is_empty(), "a member with a priority does not offer to lead");
     cluster.appoint(THREE)?;

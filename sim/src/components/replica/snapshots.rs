@@ -147,7 +147,7 @@ pub(super) fn window(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
     let (is_older_build, is_lossy) = (rng.chance(1, 4), rng.chance(1, 2));
     if is_older_build {
-        cluster[THREE].loses = |it| matches!(it, Output::SendExtension { .. });
+        cluster[THREE].loses = |it| matches!(it, Output::Send { message: PeerMessage::SnapshotWindow { .. }, .. });
     }
     // Each value fills a chunk.
     cluster.leave_behind(THREE, 20, 16 << 10);

@@ -88,7 +88,7 @@ pub(super) fn tries(rng: &mut Rng) -> Outcome {
         same!("a try after the wait", cluster.result(read), Some(expected));
     }
     for at in [ONE, TWO] {
-        cluster[at].loses = |it| matches!(it, Output::Send { .. } | Output::SendExtension { .. });
+        cluster[at].loses = |it| matches!(it, Output::Send { .. });
     }
     cluster.run(5 * SECOND);
     let read = cluster.request(THREE, Request::TryReadIndex);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_core::knob::Knob;
 use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::replica::poll::{PollBody, PollMessage};
-use quorate_core::replica::{ExtensionMessage, PeerMessage, Replica};
+use quorate_core::replica::{PeerMessage, Replica};
 use quorate_core::{Instant, LogIndex, RequestId};
 
 use super::{Step, leads, remote_leader};
@@ -61,7 +61,7 @@ impl Reads {
                     self.confirm(read, index);
                 }
             }
-            Input::ReceiveExtension { message: ExtensionMessage::Offer { offer, read: Some(read) }, .. }
+            Input::Receive { message: PeerMessage::Offer { offer, read: Some(read) }, .. }
                 if offer.boot_id == replica.config().boot_id() && self.unanswered.contains(&read) =>
             {
                 self.offered.entry(read).or_insert(offer.index);
@@ -126,8 +126,8 @@ impl Reads {
                     message: PeerMessage::ReadIndex { read: id, .. } | PeerMessage::FollowersReadIndex { read: id, .. },
                     ..
                 }
-                | Output::SendExtension {
-                    message: ExtensionMessage::Poll(PollMessage { read: id, body: PollBody::WantClaim, .. }),
+                | Output::Send {
+                    message: PeerMessage::Poll(PollMessage { read: id, body: PollBody::WantClaim, .. }),
                     ..
                 } => {
                     self.latest = *id;

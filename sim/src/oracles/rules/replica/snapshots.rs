@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::replica::io::{Input, Output};
-use quorate_core::replica::{
-    ChunkAck, ExtensionMessage, PeerMessage, Replica, SnapshotChunk, SnapshotId, TransferStage,
-};
+use quorate_core::replica::{ChunkAck, PeerMessage, Replica, SnapshotChunk, SnapshotId, TransferStage};
 use quorate_core::{Instant, LogIndex, NodeId, raft};
 
 use super::{RaftStep, Step, leads};
@@ -162,7 +160,7 @@ impl Snapshots {
                     self.due.truncate(already_due);
                 }
             }
-            Input::ReceiveExtension { message: ExtensionMessage::SnapshotWindow { snapshot, bytes }, .. } => {
+            Input::Receive { message: PeerMessage::SnapshotWindow { snapshot, bytes }, .. } => {
                 self.outgoing.entry(*snapshot).and_modify(|it| it.window = it.window.max(*bytes));
             }
             Input::SnapshotRead { snapshot, .. } => {
