@@ -11,7 +11,7 @@ use quorate_core::operation::Proposal;
 use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, Rows};
 use quorate_core::store::Store;
-use quorate_core::{Blob, Incarnation, LogIndex, NodeId, Term};
+use quorate_core::{Blob, BootId, LogIndex, NodeId, Term};
 
 /// Keeps nothing: puts read nothing back, so what grows is the store's own memory.
 struct NoRows;
@@ -35,7 +35,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, f64) {
 }
 
 fn put(index: u64, key: &str, value: &Blob) -> Entry {
-    let origin = Origin { member: NodeId(2), incarnation: Incarnation(1), sequence: index };
+    let origin = Origin { member: NodeId(2), boot_id: BootId(1), sequence: index };
     let command = Command::Put(PutRequest {
         key: Blob::copy(key.as_bytes()),
         value: value.clone(),

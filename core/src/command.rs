@@ -20,17 +20,9 @@ pub struct Origin {
     /// The member that proposed the command.
     pub member: NodeId,
     /// That member's boot ID, which is chosen at random each time its process starts.
-    pub incarnation: Incarnation,
+    pub boot_id: BootId,
     /// The proposal's sequence number within that boot, starting at 1.
     pub sequence: u64,
-}
-
-impl Origin {
-    /// Returns the boot ID of the process that proposed the command.
-    #[must_use]
-    pub fn boot_id(self) -> BootId {
-        BootId::from_field(self.incarnation)
-    }
 }
 
 /// A change to the replicated state of the v3 API.

@@ -41,7 +41,7 @@
 //! use quorate_core::request::{KeyRange, PutRequest, PutResult, RangeRequest};
 //! use quorate_core::rows::MemRows;
 //! use quorate_core::store::Store;
-//! use quorate_core::{ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision, Term};
+//! use quorate_core::{BootId, ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision, Term};
 //!
 //! struct Driver {
 //!     replica: Replica,
@@ -103,7 +103,7 @@
 //!         catchup_bytes: 1 << 20,
 //!         feature_level_max: FEATURE_LEVEL,
 //!     },
-//!     boot_id: Incarnation(7), // A real driver picks a random boot ID at every start.
+//!     boot_id: BootId(7), // A real driver picks a random boot ID at every start.
 //!     request_timeout: Duration::from_secs(7),
 //!     read_retry: Duration::from_millis(500),
 //!     apply_lag_max: 5000,

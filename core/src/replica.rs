@@ -24,7 +24,7 @@ use crate::raft::{self, Raft, Role};
 use crate::request::{Alarm, Member};
 use crate::store::io::Applied;
 use crate::store::{LeaseRecord, Members};
-use crate::{BootId, FeatureLevel, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision};
+use crate::{BootId, FeatureLevel, Instant, LogIndex, NodeId, RequestId, Revision};
 
 pub mod io;
 pub mod lease_expiry;
@@ -102,7 +102,7 @@ pub struct Config {
     pub raft: raft::Config,
     /// The boot ID, which must be chosen at random each time the process starts. It distinguishes this process's
     /// proposals and requests from those of the member's earlier processes.
-    pub boot_id: Incarnation,
+    pub boot_id: BootId,
     /// The timeout for client requests. The outcome of a request that times out is unknown. (etcd: 5 s + 2 election
     /// timeouts)
     pub request_timeout: Duration,
@@ -129,14 +129,6 @@ pub struct Config {
     /// The initial members according to this member's configuration (etcd: initial-cluster). The first leader proposes
     /// their member records.
     pub initial_members: Vec<Member>,
-}
-
-impl Config {
-    /// Returns the `boot_id` field as a [`BootId`].
-    #[must_use]
-    pub fn boot_id(&self) -> BootId {
-        BootId::from_field(self.boot_id)
-    }
 }
 
 /// The state machine of one cluster member. See the [module documentation](self).
@@ -541,22 +533,20 @@ impl Replica {
                 self.consensus(raft::Input::Receive { from, message }, out);
             }
             PeerMessage::Forward { commands, hops } => self.on_forward(from, commands, hops),
-            PeerMessage::ReadIndex { read, boot_id } => {
-                self.on_read_index(from, (read, BootId::from_field(boot_id)), None, out)
-            }
+            PeerMessage::ReadIndex { read, boot_id } => self.on_read_index(from, (read, boot_id), None, out),
             PeerMessage::FollowersReadIndex { read, boot_id, term, incarnation } => {
                 let follower = raft::Follower { member: from, incarnation, term };
-                self.on_read_index(from, (read, BootId::from_field(boot_id)), Some(follower), out);
+                self.on_read_index(from, (read, boot_id), Some(follower), out);
             }
             PeerMessage::ReadIndexReply { read, boot_id, index } => {
-                self.on_read_index_reply(read, BootId::from_field(boot_id), index, out);
+                self.on_read_index_reply(read, boot_id, index, out);
             }
             PeerMessage::LeaderRequest { request_id, boot_id, request } => {
-                let requester = Requester::Member { id: from, request_id, boot_id: BootId::from_field(boot_id) };
+                let requester = Requester::Member { id: from, request_id, boot_id };
                 self.on_leader_request(requester, request, out);
             }
             PeerMessage::LeaderReply { request_id, boot_id, reply } => {
-                self.on_leader_reply(request_id, BootId::from_field(boot_id), reply, out);
+                self.on_leader_reply(request_id, boot_id, reply, out);
             }
             PeerMessage::Hashes { incarnation, hashes, wants_reply } => {
                 self.on_applied_report(from, &hashes, out);

@@ -23,7 +23,7 @@ const FOLLOWED: BootId = BootId(u64::MAX);
 
 impl From<Origin> for Provenance {
     fn from(origin: Origin) -> Self {
-        match (origin.member, origin.boot_id()) {
+        match (origin.member, origin.boot_id) {
             (ETCD, CONVERTED) => Self::Converted(LogIndex(origin.sequence)),
             (ETCD, FOLLOWED) => Self::Followed(LogIndex(origin.sequence)),
             (ETCD, boot_id) => Self::ViaEtcd { boot_id, sequence: origin.sequence },
@@ -40,7 +40,7 @@ impl From<Provenance> for Origin {
             Provenance::Followed(index) => (FOLLOWED, index.0),
             Provenance::Converted(index) => (CONVERTED, index.0),
         };
-        Self { member: ETCD, incarnation: boot_id.to_field(), sequence }
+        Self { member: ETCD, boot_id, sequence }
     }
 }
 

@@ -338,7 +338,7 @@ impl Store {
     fn answers(&self, provenance: Provenance) -> bool {
         match provenance {
             Provenance::Quorate(origin) => {
-                let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.boot_id());
+                let is_this_process = self.boot_id.is_none_or(|boot_id| boot_id == origin.boot_id);
                 self.member == Some(origin.member) && is_this_process
             }
             Provenance::ViaEtcd { boot_id, .. } => self.boot_id == Some(boot_id),

@@ -11,15 +11,9 @@ unit! {
     ClusterId(u64)
     /// Identifies one lifetime of a member's disk. A member picks a new incarnation at random when it starts without a
     /// log, or with a log that it cannot trust. Only equality is meaningful.
-    ///
-    /// Some public fields use this type for a [`BootId`].
     Incarnation(u64)
     /// Identifies one run of a member's process. It is chosen at random at every start, whereas an [`Incarnation`]
     /// lasts as long as the member's data.
-    ///
-    /// Some public fields hold a boot ID but have the type [`Incarnation`], for compatibility with earlier releases:
-    /// [`crate::command::Origin::incarnation`] and the `boot_id` fields in [`crate::replica`]. Convert them with
-    /// [`BootId::from_field`] and [`BootId::to_field`]. Both types have the same encoding.
     BootId(u64)
     /// A main revision of the store, as in etcd. An empty store has revision 1, and each transaction that changes keys
     /// adds 1.
@@ -44,20 +38,6 @@ unit! {
     /// A version number for the set of commands that a build supports. Each level includes the lower levels. Commands
     /// above the cluster's level are never proposed, so every member supports every entry in the log.
     FeatureLevel(u32)
-}
-
-impl BootId {
-    /// Reads a boot ID from a public field that has the type [`Incarnation`]. Never pass a disk's incarnation.
-    #[must_use]
-    pub fn from_field(field: Incarnation) -> Self {
-        Self(field.0)
-    }
-
-    /// Returns the value to store in a public field that holds a boot ID as an [`Incarnation`].
-    #[must_use]
-    pub fn to_field(self) -> Incarnation {
-        Incarnation(self.0)
-    }
 }
 
 impl Generation {

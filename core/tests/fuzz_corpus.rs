@@ -119,7 +119,7 @@ fn some_commands() -> Vec<Proposal> {
 }
 
 fn proposal(operation: impl Into<Operation>) -> Proposal {
-    let origin = Origin { member: NodeId(1), incarnation: Incarnation(1 << 60), sequence: 1 };
+    let origin = Origin { member: NodeId(1), boot_id: BootId(1 << 60), sequence: 1 };
     Proposal::new(origin.into(), operation, Author::User { name: "u".into(), revision: AuthRevision(2) })
 }
 
@@ -185,21 +185,16 @@ fn member() {
         from(2, 3, Vote { last_index: LogIndex(9), last_term: Term(2), transfer: true }),
         from(2, 3, append(8, 2, vec![entry(3, 9)], 9)),
         (2, PeerMessage::Hashes { incarnation: Incarnation(3), hashes: vec![(LogIndex(4), 7)], wants_reply: true }),
-        (2, PeerMessage::ReadIndex { read: 1, boot_id: Incarnation(4) }),
+        (2, PeerMessage::ReadIndex { read: 1, boot_id: BootId(4) }),
     ];
     let leads = vec![
         from(0x81, 1, PreVoteReply { campaign: Term(2), granted: true }),
         from(1, 2, VoteReply { to: Incarnation(1), granted: true }),
         from(1, 2, Accepted { matched: LogIndex(6) }),
-        (0x81, PeerMessage::ReadIndex { read: 1, boot_id: Incarnation(4) }),
+        (0x81, PeerMessage::ReadIndex { read: 1, boot_id: BootId(4) }),
         (
             0x81,
-            PeerMessage::FollowersReadIndex {
-                read: 2,
-                boot_id: Incarnation(4),
-                term: Term(2),
-                incarnation: Incarnation(2),
-            },
+            PeerMessage::FollowersReadIndex { read: 2, boot_id: BootId(4), term: Term(2), incarnation: Incarnation(2) },
         ),
         from(2, 2, Vote { last_index, last_term, transfer: false }),
         from(0x82, 2, BootstrapQuery),

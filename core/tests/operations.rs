@@ -16,7 +16,7 @@ use quorate_core::{
 
 use crate::support::{config, put_request, recovered};
 
-const OWN: Provenance = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(2), sequence: 3 });
+const OWN: Provenance = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(2), sequence: 3 });
 const TICK: v2::Command = v2::Command::Tick(v2::Tick { after: 0, elapsed: 5, index: 6, wall_clock: 7 });
 
 fn put(key: &'static str, value: Blob) -> Command {

@@ -3,7 +3,7 @@
 use quorate_core::entry::{Entry, HardState, Payload, Recovered, RecoveryState};
 use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Input, Output, Request, Response};
-use quorate_core::{Incarnation, LogIndex, NodeId, Term};
+use quorate_core::{BootId, Incarnation, LogIndex, NodeId, Term};
 
 use crate::support::{APPLIES, Cluster, SECOND, config, recovered};
 
@@ -42,7 +42,7 @@ fn answer_to(members: u64, change: impl Fn(&mut Term, &mut Incarnation)) -> Peer
     let (mut term, mut incarnation) = (raft.status().term, raft.identity().incarnation);
     change(&mut term, &mut incarnation);
     cluster.messages.clear();
-    let message = PeerMessage::FollowersReadIndex { read: 1, boot_id: Incarnation(9), term, incarnation };
+    let message = PeerMessage::FollowersReadIndex { read: 1, boot_id: BootId(9), term, incarnation };
     cluster.step(leader, Input::Receive { from: follower, message });
     cluster.messages.pop_front().expect("an answer, or a question to the others").2
 }

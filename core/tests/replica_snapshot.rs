@@ -4,7 +4,7 @@ use quorate_core::error::Error;
 use quorate_core::raft;
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{Config, PeerMessage, SnapshotChunk, SnapshotId, TransferStage};
-use quorate_core::{Incarnation, NodeId};
+use quorate_core::{BootId, NodeId};
 
 use crate::support::{self, CHUNKS, Cluster, HASHES, MILLI, NOTHING, RESTORES, put, record};
 
@@ -110,7 +110,7 @@ fn a_snapshot_begins_again_at_once_if_its_receiver_has_lost_the_first_chunks() {
     // A late first chunk of another snapshot makes it forget them, as a restart does.
     let status = cluster.status(leader);
     let chunk = SnapshotChunk {
-        snapshot: SnapshotId { member: leader, boot_id: Incarnation(99), number: 1 },
+        snapshot: SnapshotId { member: leader, boot_id: BootId(99), number: 1 },
         term: status.term,
         sequence: 0,
         index: status.commit,

@@ -4,13 +4,13 @@ use quorate_core::entry::{Configuration, Entry, Payload};
 use quorate_core::raft::{Body, Message};
 use quorate_core::replica::io::{Input, Output};
 use quorate_core::replica::{PeerMessage, SnapshotChunk, SnapshotId};
-use quorate_core::{Incarnation, Instant, LogIndex, NodeId, Term};
+use quorate_core::{BootId, Incarnation, Instant, LogIndex, NodeId, Term};
 
 use crate::support::{Cluster, Filter, SECOND, config};
 
 const RECEIVER: NodeId = NodeId(1);
 const SENDER: NodeId = NodeId(2);
-const SNAPSHOT: SnapshotId = SnapshotId { member: SENDER, boot_id: Incarnation(9), number: 1 };
+const SNAPSHOT: SnapshotId = SnapshotId { member: SENDER, boot_id: BootId(9), number: 1 };
 const ABANDONS: Filter = |it| *it == Output::AbandonSnapshot { snapshot: SNAPSHOT };
 
 /// Returns a cluster of three in which only the receiver runs. It follows the sender, whose messages the test sends.

@@ -9,7 +9,7 @@ use quorate_core::operation::{OperationResult, Proposal, Provenance};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
 use quorate_core::store::io::Batch;
-use quorate_core::{Incarnation, LogIndex, NodeId, Term};
+use quorate_core::{BootId, LogIndex, NodeId, Term};
 
 struct Member {
     store: Store,
@@ -26,8 +26,7 @@ impl Member {
         let mut index = self.store.applied().0;
         let entries = commands.into_iter().map(|command| {
             index = index.next();
-            let origin =
-                Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+            let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
             let proposal = Proposal::new(origin, Command::Auth(command), Author::Nobody);
             Entry { term: Term(1), index: LogIndex(index.0), payload: Payload::Command(codec::encode(&proposal)) }
         });

@@ -10,7 +10,7 @@ use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
-use quorate_core::{FeatureLevel, Incarnation, LogIndex, NodeId, Term};
+use quorate_core::{BootId, FeatureLevel, LogIndex, NodeId, Term};
 
 use crate::store_scenarios::language;
 
@@ -22,7 +22,7 @@ fn hash(commands: impl IntoIterator<Item = Command>) -> u64 {
     let before = BEFORE.iter().map(|text| language::command(text));
     for command in before.chain(commands) {
         let index = store.applied().0.next();
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
         let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
         let batch = store.execute(&[Entry { term: Term(1), index, payload }], &rows);
         rows.write(&batch.writes);

@@ -11,7 +11,7 @@ use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{
     AuthState, Change, History, Import, ImportError, Imported, LeaseRecord, Store, User, import, import_member,
 };
-use quorate_core::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
 use crate::store_model::any::{Step, any_steps};
 
@@ -67,9 +67,8 @@ fn imported(history: &Changes, plan: &Import) -> Result<(Imported, Store, MemRow
 fn ran(steps: &[Step]) -> (Store, MemRows) {
     let mut rows = MemRows::default();
     let mut store = Store::load(NodeId(1), &rows).unwrap();
-    let origin = |index: LogIndex| {
-        Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 })
-    };
+    let origin =
+        |index: LogIndex| Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
     run(&mut store, &mut rows, steps, origin);
     (store, rows)
 }
@@ -136,7 +135,7 @@ proptest! {
         let (mut store, mut rows) = (other, other_rows);
         if view.revision() > view.compacted() && !view.is_alarmed(AlarmKind::Corrupt) {
             let command = Command::Compact { revision: view.revision() };
-            let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: 1 });
+            let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: 1 });
             let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
             let batch = store.execute(&[Entry { term: Term(1), index: LogIndex(2), payload }], &rows);
             prop_assert!(batch.applied.results[0].1.is_ok());
@@ -180,7 +179,7 @@ proptest! {
         run(&mut other, &mut other_rows, &after, Provenance::Converted);
         let ours = [Step::Apply { member: 1, command: Command::LeaseGrant(Lease { id: LeaseId(99), ttl: Ttl(9) }) }];
         let origin = |index: LogIndex| {
-            Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 })
+            Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 })
         };
         run(&mut store, &mut rows, &ours, origin);
         run(&mut other, &mut other_rows, &ours, origin);

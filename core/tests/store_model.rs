@@ -16,7 +16,7 @@ use quorate_core::operation::{OperationResult, Proposal, Provenance};
 use quorate_core::rows::MemRows;
 use quorate_core::store::io::Batch;
 use quorate_core::store::{Event, KvHash, Store, View};
-use quorate_core::{Incarnation, LogIndex, NodeId, Revision, Term};
+use quorate_core::{BootId, LogIndex, NodeId, Revision, Term};
 
 use self::any::{Step, any_steps};
 use self::model::Model;
@@ -139,8 +139,7 @@ impl Run {
     fn propose(&mut self, member: u64, command: &Command) {
         let sequence = self.sent.len() as u64;
         // A new boot now and then: more of them than keep a deduplication window.
-        let origin =
-            Provenance::Quorate(Origin { member: NodeId(member), incarnation: Incarnation(sequence / 4), sequence });
+        let origin = Provenance::Quorate(Origin { member: NodeId(member), boot_id: BootId(sequence / 4), sequence });
         let payload = Payload::Command(codec::encode(&Proposal::new(origin, command.clone(), Author::Nobody)));
         self.sent.push(payload.clone());
         let (revision, expected) = (self.model.revision(), self.model.apply(command));

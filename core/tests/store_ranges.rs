@@ -9,7 +9,7 @@ use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::*;
 use quorate_core::rows::MemRows;
 use quorate_core::store::{Allowance, PAIR_BYTES, Shortfall, Store};
-use quorate_core::{Blob, Incarnation, NodeId, Revision, Term};
+use quorate_core::{Blob, BootId, NodeId, Revision, Term};
 
 use crate::store_model::any::any_range;
 use crate::store_model::attempts::{NoDisk, check_range};
@@ -34,7 +34,7 @@ impl Member {
 
     fn apply(&mut self, command: Command) {
         let index = self.store.applied().0.next();
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
         let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
         let batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
         self.rows.write(&batch.writes);

@@ -15,7 +15,7 @@ use quorate_core::request::{CompareTarget, KeyValue, RequestOp, ResponseOp, Sort
 use quorate_core::rows::{MemRows, Rows};
 use quorate_core::store::io::Batch;
 use quorate_core::store::{PAIR_BYTES, ReplyLimits, Store};
-use quorate_core::{Blob, BootId, Incarnation, LogIndex, NodeId, Term};
+use quorate_core::{Blob, BootId, LogIndex, NodeId, Term};
 
 use crate::store_model::any::{Step, any_steps};
 
@@ -84,7 +84,7 @@ fn entries(steps: Vec<Step>) -> impl Iterator<Item = (Command, Entry)> {
         _ => None,
     });
     commands.zip(1..).map(|(command, sequence)| {
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(7), sequence });
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(7), sequence });
         let payload = Payload::Command(codec::encode(&Proposal::new(origin, command.clone(), Author::Nobody)));
         (command, Entry { term: Term(1), index: LogIndex(sequence), payload })
     })

@@ -13,7 +13,7 @@ use quorate_core::parallel::Sequential;
 use quorate_core::request::*;
 use quorate_core::rows::{MemRows, RowWrite, Rows};
 use quorate_core::store::{LoadError, Store, TooNew, applied_index};
-use quorate_core::{Blob, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use quorate_core::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
 struct Member {
     store: Store,
@@ -28,7 +28,7 @@ impl Member {
 
     fn apply(&mut self, command: Command) {
         let index = self.store.applied().0.next();
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
         let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
         let batch = self.store.execute(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &self.rows);
         assert!(batch.applied.results[0].1.is_ok());
@@ -99,7 +99,7 @@ fn only_a_value_that_fills_its_entry_keeps_the_entry_in_memory() {
     };
     for (stored, unused, is_shared) in [(1, 100_000, false), (10_000, 100_000, false), (10_000, 1, true)] {
         let command = Command::Txn(TxnRequest { compare: Vec::new(), success: put(stored), failure: put(unused) });
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: 1 });
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: 1 });
         let bytes = codec::encode(&Proposal::new(origin, command, Author::Nobody));
         let Member { mut store, rows } = Member::new();
         let batch = store
@@ -396,8 +396,7 @@ fn an_old_build_stops_where_the_feature_level_is_raised_and_a_newer_one_goes_on_
         .into_iter()
         .zip(1..)
         .map(|(level, index)| {
-            let origin =
-                Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index });
+            let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index });
             let command = Command::RaiseFeatureLevel(FeatureLevel(level));
             let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Member)));
             Entry { term: Term(1), index: LogIndex(index), payload }
@@ -443,7 +442,7 @@ fn a_put_reads_no_rows_and_writes_two() {
         ignore_value: false,
         ignore_lease: false,
     };
-    let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+    let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
     let payload = Payload::Command(codec::encode(&Proposal::new(origin, Command::Put(put), Author::Nobody)));
     let rows = Counted::new(&member.rows);
     let batch = member.store.execute(&[Entry { term: Term(1), index, payload }], &rows);
@@ -496,7 +495,7 @@ fn a_txn_reads_an_old_revision_that_its_own_batch_wrote() {
         Command::Txn(TxnRequest { compare: vec![], success: vec![RequestOp::Range(read)], failure: vec![] }),
     ];
     let entries = (1..).zip(commands).map(|(sequence, command)| {
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence });
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence });
         let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
         Entry { term: Term(1), index: LogIndex(sequence), payload }
     });

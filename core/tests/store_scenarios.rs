@@ -12,7 +12,7 @@ use quorate_core::format::codec;
 use quorate_core::operation::{OperationResult, Proposal, Provenance};
 use quorate_core::rows::MemRows;
 use quorate_core::store::{LeaseChange, Need, Store, View};
-use quorate_core::{Incarnation, LeaseId, LogIndex, NodeId, Revision, Term};
+use quorate_core::{BootId, LeaseId, LogIndex, NodeId, Revision, Term};
 
 use self::language::*;
 use crate::scenario;
@@ -115,7 +115,7 @@ impl Member {
 
     fn apply(&mut self, text: &str) -> String {
         let index = self.store.applied().0.next();
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 });
+        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
         let (author, text) = author(&self.store.view(), text);
         let command = command(text);
         let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, author)));

@@ -17,7 +17,7 @@ use quorate_core::v2::{
     AuthChange, Command, EVENTS_MAX, Expiry, Item, KeyError, LEVEL, Listing, Loader, Method, Path, Replayed, Reply,
     State, Tick, Ticker, Watch, Watchers, Write,
 };
-use quorate_core::{FeatureLevel, Incarnation, Instant, NodeId, Term};
+use quorate_core::{BootId, FeatureLevel, Instant, NodeId, Term};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -240,7 +240,7 @@ impl Member {
         let (index, command) = (self.store.applied().0.next(), command.into());
         let origin = match &command {
             Operation::V2(it) if matches!(**it, Command::Replay { .. }) => Provenance::Converted(index),
-            _ => Provenance::Quorate(Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 }),
+            _ => Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 }),
         };
         let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
         let mut batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);

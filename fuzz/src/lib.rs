@@ -14,7 +14,7 @@ use quorate_core::format::wal::{Checkpoint, Damage, LogContents, Recovery, Salva
 use quorate_core::operation::Proposal;
 use quorate_core::replica::io::{Input, Output};
 use quorate_core::replica::{self, PeerMessage, Replica};
-use quorate_core::{ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
+use quorate_core::{BootId, ClusterId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
 
 /// Treats `bytes` as a segment file, which must be read or reported as damaged.
 pub fn wal(bytes: &[u8]) {
@@ -161,7 +161,7 @@ fn a_member() -> Replica {
             catchup_bytes: 10_000,
             feature_level_max: FEATURE_LEVEL,
         },
-        boot_id: Incarnation(9),
+        boot_id: BootId(9),
         request_timeout: Duration::from_secs(7),
         read_retry: Duration::from_millis(500),
         apply_lag_max: 100,

@@ -15,7 +15,7 @@ use quorate_core::request::{
 };
 use quorate_core::rows::MemRows;
 use quorate_core::store::{Need, Store};
-use quorate_core::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 use quorate_jepsen::auth::Monitor;
 
 /// Who asks: nobody, a member, or a user recognised some changes ago.
@@ -180,7 +180,7 @@ proptest! {
                     let attached = |id| view.lease(id).map(|(_, keys)| keys).unwrap_or_default();
                     let allowed = monitor.check(&author, &command, &attached);
                     let index = store.applied().0.next();
-                    let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+                    let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 };
                     let proposal = Proposal::new(origin.into(), command.clone(), author.clone());
                     let payload = Payload::Command(codec::encode(&proposal));
                     let batch = store.execute(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &rows);

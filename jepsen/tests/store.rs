@@ -9,7 +9,7 @@ use quorate_core::operation::{OperationResult, Proposal};
 use quorate_core::request::{Lease, ResponseOp, TxnResult};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
-use quorate_core::{Incarnation, LeaseId, LogIndex, NodeId, Revision, Term};
+use quorate_core::{BootId, LeaseId, LogIndex, NodeId, Revision, Term};
 use quorate_jepsen::history::{Op, Response};
 use quorate_jepsen::model::{Change, Model};
 
@@ -54,7 +54,7 @@ proptest! {
                 Op::LeaseGrant { id, ttl } => Command::LeaseGrant(Lease { id: id.unwrap_or(LeaseId(7)), ttl }),
                 Op::LeaseRevoke(id) => Command::LeaseRevoke(id),
             };
-            let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: i };
+            let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: i };
             let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command.clone(), Author::Nobody)));
             let batch = store.execute(&[Entry { term: Term(1), index: LogIndex(i), payload }], &rows);
             rows.write(&batch.writes);

@@ -13,7 +13,7 @@ use quorate_core::request::{
     Compare, CompareResult, CompareTarget, KeyRange, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_core::store::TooNew;
-use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, LogIndex, NodeId, Term, watch};
+use quorate_core::{Blob, BootId, FeatureLevel, Generation, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::io::Effects;
 use quorate_member::applier::{Applier, Config, FLUSH_BYTES, Input, OpenError, Slices};
 use quorate_member::backend::Backend as _;
@@ -51,7 +51,7 @@ fn in_vain(index: LogIndex) -> Entry {
     let target = CompareTarget::Version(0);
     let exists = Compare { range: KeyRange::Key("none".into()), result: CompareResult::Greater, target };
     let txn = TxnRequest { compare: vec![exists], success: vec![RequestOp::Put(put)], failure: Vec::new() };
-    let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+    let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 };
     let proposal = Proposal::new(origin.into(), Command::Txn(txn), Author::Nobody);
     Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) }
 }
@@ -106,7 +106,7 @@ fn nothing_is_left_of_an_abandoned_snapshot() {
         names.sort();
         names
     };
-    let id = |number| SnapshotId { member: NodeId(2), boot_id: Incarnation(1), number };
+    let id = |number| SnapshotId { member: NodeId(2), boot_id: BootId(1), number };
     let chunk = |number, sequence: u64, last| Input::WriteSnapshot {
         snapshot: id(number),
         sequence,
@@ -140,7 +140,7 @@ fn put(index: LogIndex, bytes: usize) -> Entry {
         ignore_value: false,
         ignore_lease: false,
     };
-    let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+    let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 };
     let proposal = Proposal::new(origin.into(), Command::Put(put), Author::Nobody);
     Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) }
 }
@@ -165,7 +165,7 @@ fn a_snapshot_can_replace_a_state_that_is_being_defragmented() {
     let hash = leads.published().hash;
 
     let job = turn(&mut lags, Input::Defragment).defragment.unwrap();
-    let snapshot = SnapshotId { member: NodeId(2), boot_id: Incarnation(1), number: 1 };
+    let snapshot = SnapshotId { member: NodeId(2), boot_id: BootId(1), number: 1 };
     std::thread::scope(|scope| {
         let job = scope.spawn(job);
         for sequence in 0.. {
@@ -196,7 +196,7 @@ fn a_snapshot_can_replace_a_state_that_is_being_defragmented() {
 }
 
 fn raise(index: LogIndex, level: u32) -> Entry {
-    let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+    let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 };
     let command = Command::RaiseFeatureLevel(FeatureLevel(level));
     let proposal = Proposal::new(origin.into(), command, Author::Member);
     Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) }
@@ -232,7 +232,7 @@ fn a_build_that_is_too_old_stops_and_leaves_the_data_to_a_newer_one() {
         assert!(Instant::now() < until, "nothing was made durable");
         std::thread::sleep(Duration::from_millis(10));
     }
-    let snapshot = SnapshotId { member: NodeId(2), boot_id: Incarnation(1), number: 1 };
+    let snapshot = SnapshotId { member: NodeId(2), boot_id: BootId(1), number: 1 };
     let read = turn(&mut new, vec![Input::ReadSnapshot { snapshot, to: NodeId(1) }]).unwrap().history.remove(0);
     let read = turn(&mut new, vec![read.run()]).unwrap();
     let Some(replica::io::Input::SnapshotRead { rows, last: true, .. }) = read.driver.into_iter().next() else {

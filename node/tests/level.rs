@@ -10,7 +10,7 @@ use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload, Record, Recovered};
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
-use quorate_core::{FeatureLevel, Incarnation, watch};
+use quorate_core::{BootId, FeatureLevel, watch};
 use quorate_member::applier::io::Effects;
 use quorate_member::applier::{Applier, Config, Input, Slices};
 use quorate_member::backend::Backend as _;
@@ -65,7 +65,7 @@ fn levels_raised(recovered: &Recovered) -> Vec<FeatureLevel> {
 /// The entry by which a leader of another build raises the level beyond this one, as the next one of this log.
 fn raised_beyond(recovered: &Recovered) -> Entry {
     let last = recovered.entries.last().expect("a member that served has entries");
-    let origin = Origin { member: recovered.identity.member, incarnation: Incarnation(1), sequence: 1 };
+    let origin = Origin { member: recovered.identity.member, boot_id: BootId(1), sequence: 1 };
     let command = Command::RaiseFeatureLevel(FeatureLevel(99));
     let proposal = Proposal::new(origin.into(), command, Author::Member);
     Entry { term: last.term, index: last.index.next(), payload: Payload::Command(codec::encode(&proposal)) }

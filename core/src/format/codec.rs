@@ -189,7 +189,7 @@ mod tests {
     }
 
     fn proposal(command: Command) -> Proposal {
-        let origin = Origin { member: NodeId(2), incarnation: Incarnation(u64::MAX), sequence: 300 };
+        let origin = Origin { member: NodeId(2), boot_id: BootId(u64::MAX), sequence: 300 };
         Proposal::new(origin.into(), command, Author::Nobody)
     }
 

@@ -170,7 +170,7 @@ mod tests {
     /// Returns a follower with little memory that has not applied `count` committed copies of `command`.
     fn follower(command: Command, count: u64) -> Raft {
         let (member, incarnation, term) = (NodeId(1), Incarnation(1), Term(1));
-        let origin = Origin { member, incarnation, sequence: 1 };
+        let origin = Origin { member, boot_id: crate::BootId(1), sequence: 1 };
         let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Member)));
         let log = Recovered {
             identity: Identity { cluster: ClusterId(1), member, incarnation, recovery_state: RecoveryState::Normal },

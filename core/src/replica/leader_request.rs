@@ -145,7 +145,7 @@ impl Replica {
     pub(super) fn reply(&mut self, requester: Requester, reply: LeaderReply, out: &mut Vec<Output>) {
         match (requester, reply) {
             (Requester::Member { id, request_id, boot_id }, reply) => {
-                let message = PeerMessage::LeaderReply { request_id, boot_id: boot_id.to_field(), reply: Some(reply) };
+                let message = PeerMessage::LeaderReply { request_id, boot_id, reply: Some(reply) };
                 out.push(Output::Send { to: id, message });
             }
             (Requester::Client(id), LeaderReply::KeptAlive(ttl)) => {
@@ -168,7 +168,7 @@ impl Replica {
                 self.leader_requests.retry = self.now;
             }
             Requester::Member { id, request_id, boot_id } => {
-                let message = PeerMessage::LeaderReply { request_id, boot_id: boot_id.to_field(), reply: None };
+                let message = PeerMessage::LeaderReply { request_id, boot_id, reply: None };
                 out.push(Output::Send { to: id, message });
             }
         }
@@ -182,7 +182,7 @@ impl Replica {
         reply: Option<LeaderReply>,
         out: &mut Vec<Output>,
     ) {
-        if boot_id != self.config.boot_id() {
+        if boot_id != self.config.boot_id {
             return;
         }
         let id = RequestId(request_id);

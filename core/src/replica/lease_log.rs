@@ -115,12 +115,12 @@ mod tests {
     use crate::auth::Author;
     use crate::command::Origin;
     use crate::request::Lease;
-    use crate::{Incarnation, NodeId, Revision, Ttl};
+    use crate::{BootId, NodeId, Revision, Ttl};
 
     #[test]
     fn every_lease_command_is_recognized_by_its_first_bytes() {
         let of = |command| {
-            let origin = Origin { member: NodeId(u64::MAX), incarnation: Incarnation(300), sequence: 5 };
+            let origin = Origin { member: NodeId(u64::MAX), boot_id: BootId(300), sequence: 5 };
             intents(&codec::encode(&Proposal::new(origin.into(), command, Author::Member)))
         };
         let (one, two) = (LeaseId(1), LeaseId(2));

@@ -32,7 +32,7 @@ struct Writes {
 
 impl UnsyncedWrites {
     pub(super) fn add(&mut self, origin: Origin, index: LogIndex) {
-        let boot_id = origin.boot_id();
+        let boot_id = origin.boot_id;
         let writes = self.0.entry(origin.member).or_insert(Writes { boot_id, first: index, last: index });
         (writes.boot_id, writes.last) = (boot_id, index);
     }
@@ -65,7 +65,7 @@ impl Replica {
 
     /// Handles [`PeerMessage::Offer`]. Ignores offers to earlier processes of this member. (F4)
     pub(super) fn on_offer(&mut self, from: NodeId, offer: Offer, read: Option<u64>, out: &mut Vec<Output>) {
-        if offer.boot_id != self.config.boot_id() {
+        if offer.boot_id != self.config.boot_id {
             return;
         }
         if let Some(read) = read {

@@ -12,7 +12,7 @@ use super::space::{SpaceReport, SpaceVerdict};
 use crate::blob::Source;
 use crate::entry::Configuration;
 use crate::request::Alarm;
-use crate::{Blob, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Term, Ttl, raft};
+use crate::{Blob, BootId, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Term, Ttl, raft};
 
 /// A message from one member to another. It can be lost, duplicated or reordered. A build that does not know a message
 /// logs a warning and drops it.
@@ -34,14 +34,14 @@ pub enum PeerMessage {
         /// The request ID, which is unique among requests with the same `boot_id`.
         read: u64,
         /// The sender's boot ID. It lets the sender ignore replies to its earlier processes.
-        boot_id: Incarnation,
+        boot_id: BootId,
     },
     /// The reply to [`PeerMessage::ReadIndex`] or [`PeerMessage::FollowersReadIndex`].
     ReadIndexReply {
         /// The request ID, copied from the request.
         read: u64,
         /// The requester's boot ID, copied from the request.
-        boot_id: Incarnation,
+        boot_id: BootId,
         /// The read index, or `None` if the sender cannot confirm that it is the leader.
         index: Option<LogIndex>,
     },
@@ -50,7 +50,7 @@ pub enum PeerMessage {
         /// The request ID, which is unique among requests with the same `boot_id`.
         request_id: u64,
         /// The sender's boot ID. It lets the sender ignore replies to its earlier processes.
-        boot_id: Incarnation,
+        boot_id: BootId,
         /// The request.
         request: LeaderRequest,
     },
@@ -59,7 +59,7 @@ pub enum PeerMessage {
         /// The request ID, copied from the request.
         request_id: u64,
         /// The requester's boot ID, copied from the request.
-        boot_id: Incarnation,
+        boot_id: BootId,
         /// The reply, or `None` if the sender is not the leader.
         reply: Option<LeaderReply>,
     },
@@ -94,7 +94,7 @@ pub enum PeerMessage {
         /// The request ID, which is unique among requests with the same `boot_id`.
         read: u64,
         /// The sender's boot ID. It lets the sender ignore replies to its earlier processes.
-        boot_id: Incarnation,
+        boot_id: BootId,
         /// The sender's term.
         term: Term,
         /// The incarnation of the sender's disk. The sender must be in state [`crate::entry::RecoveryState::Normal`].
@@ -237,7 +237,7 @@ pub struct SnapshotId {
     /// The sender.
     pub member: NodeId,
     /// The sender's boot ID.
-    pub boot_id: Incarnation,
+    pub boot_id: BootId,
     /// The number of this transfer among those that the sender's process has started.
     pub number: u64,
 }

@@ -89,7 +89,7 @@ impl Replica {
         if !is_light || self.now < self.polls.paused_until {
             return false;
         }
-        let boot_id = self.config.boot_id();
+        let boot_id = self.config.boot_id;
         send(leader, PollMessage { read, boot_id, body: PollBody::WantClaim }, out);
         for &voter in voters.keys().filter(|id| ![leader, self.member].contains(id)) {
             send(voter, PollMessage { read, boot_id, body: PollBody::WantBallot }, out);
@@ -105,7 +105,7 @@ impl Replica {
             return;
         }
         let PollMessage { read, boot_id, body } = message;
-        let is_own = boot_id == self.config.boot_id(); // P2
+        let is_own = boot_id == self.config.boot_id; // P2
         let poll = self.polls.open.get_mut(&read).filter(|_| is_own); // P1
         match (body, poll) {
             // On a congested link, only the ordinary answer overtakes the entries.
@@ -137,7 +137,7 @@ impl Replica {
         if claim.is_proven_by(ballots) {
             let index = claim.index;
             self.notify(Observation::Polled { read, index });
-            self.on_read_index_reply(read, self.config.boot_id(), Some(index), out);
+            self.on_read_index_reply(read, self.config.boot_id, Some(index), out);
         }
     }
 

@@ -144,10 +144,10 @@ impl Proposals {
     pub(super) fn new(member: NodeId, config: &Config) -> Self {
         Self {
             member,
-            boot_id: config.boot_id(),
+            boot_id: config.boot_id,
             sequence: 0,
             held_max: config.held_max,
-            rng: Rng::new(config.boot_id().0).split(member.0),
+            rng: Rng::new(config.boot_id.0).split(member.0),
             ttl_min: ttl_min(config.raft.election_timeout),
             awaited: Awaited::default(),
             dropped: Vec::new(),
@@ -168,7 +168,7 @@ impl Proposals {
     /// Assigns the next sequence number to an operation. Returns that number and the encoded proposal.
     fn encode(&mut self, author: Author, operation: Operation) -> (u64, Blob) {
         self.sequence += 1;
-        let origin = Origin { member: self.member, incarnation: self.boot_id.to_field(), sequence: self.sequence };
+        let origin = Origin { member: self.member, boot_id: self.boot_id, sequence: self.sequence };
         (self.sequence, codec::encode(&Proposal { provenance: Provenance::Quorate(origin), operation, author }))
     }
 
@@ -214,7 +214,7 @@ impl Proposals {
     /// it, or if its client has stopped waiting.
     pub(super) fn applied(&mut self, provenance: Provenance) -> Option<RequestId> {
         let (boot_id, applied) = match provenance {
-            Provenance::Quorate(origin) if origin.member == self.member => (origin.boot_id(), origin.sequence),
+            Provenance::Quorate(origin) if origin.member == self.member => (origin.boot_id, origin.sequence),
             Provenance::ViaEtcd { boot_id, sequence } => (boot_id, sequence),
             Provenance::Quorate(_) | Provenance::Followed(_) | Provenance::Converted(_) => return None,
         };

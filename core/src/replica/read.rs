@@ -300,7 +300,7 @@ impl Replica {
     ) {
         if !self.leads() {
             reach!(ReadIndexAskedOfFollower);
-            let message = PeerMessage::ReadIndexReply { read, boot_id: boot_id.to_field(), index: None };
+            let message = PeerMessage::ReadIndexReply { read, boot_id, index: None };
             return out.push(Output::Send { to: from, message });
         }
         let id = self.reads.next_id();
@@ -323,7 +323,7 @@ impl Replica {
         index: Option<LogIndex>,
         out: &mut Vec<Output>,
     ) {
-        if boot_id != self.config.boot_id() {
+        if boot_id != self.config.boot_id {
             reach!(ReadIndexOfFormerBoot);
             return;
         }
@@ -346,7 +346,7 @@ impl Replica {
                 }
             }
             Some(Round::Peer { from, read, boot_id }) => {
-                let message = PeerMessage::ReadIndexReply { read, boot_id: boot_id.to_field(), index: Some(index) };
+                let message = PeerMessage::ReadIndexReply { read, boot_id, index: Some(index) };
                 out.push(Output::Send { to: from, message });
             }
             None => {}
@@ -363,7 +363,7 @@ impl Replica {
                 }
             }
             Some(Round::Peer { from, read, boot_id }) => {
-                let message = PeerMessage::ReadIndexReply { read, boot_id: boot_id.to_field(), index: None };
+                let message = PeerMessage::ReadIndexReply { read, boot_id, index: None };
                 out.push(Output::Send { to: from, message });
             }
             None => {}

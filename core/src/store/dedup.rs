@@ -68,7 +68,7 @@ impl Dedup {
     pub(super) fn admit(&mut self, origin: Origin, at: LogIndex) -> bool {
         let (admitted, retired) = self.members.entry(origin.member).or_default().admit(origin, at);
         if admitted {
-            self.changed.insert((origin.member, origin.boot_id()));
+            self.changed.insert((origin.member, origin.boot_id));
         }
         self.changed.extend(retired.map(|boot| (origin.member, boot)));
         admitted
@@ -93,10 +93,10 @@ impl Dedup {
 impl Boots {
     /// Returns whether `origin` is new, and the boot that was retired to make room for its window, if any.
     fn admit(&mut self, origin: Origin, at: LogIndex) -> (bool, Option<BootId>) {
-        if self.retired.0.contains(&origin.boot_id()) {
+        if self.retired.0.contains(&origin.boot_id) {
             return (false, None);
         }
-        if let Some(window) = self.windows.get_mut(&origin.boot_id()) {
+        if let Some(window) = self.windows.get_mut(&origin.boot_id) {
             return (window.admit(origin.sequence, at), None);
         }
         let longest_ago = self.windows.iter().min_by_key(|(_, window)| window.heard).map(|(boot, _)| *boot);
@@ -108,7 +108,7 @@ impl Boots {
             let dropped = self.retired.0.len().saturating_sub(RETIRED_MAX);
             self.retired.0.drain(..dropped);
         }
-        self.windows.insert(origin.boot_id(), Window::new(origin.sequence, at));
+        self.windows.insert(origin.boot_id, Window::new(origin.sequence, at));
         (true, retired)
     }
 }
@@ -156,7 +156,7 @@ mod tests {
     use crate::rng::Rng;
 
     fn origin(boot: u64, sequence: u64) -> Origin {
-        Origin { member: NodeId(1), incarnation: BootId(boot).to_field(), sequence }
+        Origin { member: NodeId(1), boot_id: BootId(boot), sequence }
     }
 
     #[test]

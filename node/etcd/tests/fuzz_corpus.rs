@@ -15,7 +15,7 @@ use quorate_core::request::{
     RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_core::rng::Rng;
-use quorate_core::{Incarnation, LeaseId, NodeId, Revision, Ttl};
+use quorate_core::{BootId, LeaseId, NodeId, Revision, Ttl};
 use quorate_etcd::etcd_dir::RawEntry;
 use quorate_etcd::peer::{Kind, Message, Version, frames, proposal};
 
@@ -67,7 +67,7 @@ fn commands() -> Vec<Command> {
 fn made(version: Version) -> Vec<u8> {
     let mut input = vec![u8::try_from(version.minor - 5).unwrap()];
     for (command, index) in commands().into_iter().zip(1..) {
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(9), sequence: index };
+        let origin = Origin { member: NodeId(1), boot_id: BootId(9), sequence: index };
         let author = Author::User { name: "root".into(), revision: AuthRevision(3) };
         let data = proposal::encode_command(origin, &command, &author, version).unwrap();
         let entries = vec![RawEntry { kind: 0, term: 1, index, data }];

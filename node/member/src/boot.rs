@@ -378,7 +378,7 @@ fn recover<S: Storage>(
     storage.stamp(Stamp { incarnation: recovered.identity.incarnation, segment: wal.segment(), commit });
     let is_state_lost = applier.is_state_lost();
     let applied = if is_state_lost { recovered.start_index } else { applier.applied() };
-    let applier = applier.answering_only(config.boot_id());
+    let applier = applier.answering_only(config.boot_id);
     let view = &applier.published().view;
     let (leases, members) = (applier.leases(), applier.members());
     let replica = Replica::with_prefix(config, prefix, recovered, applied, &leases, members, options.now).with_state(

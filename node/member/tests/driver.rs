@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
 use quorate_core::format::codec;
 use quorate_core::replica::{Config, PeerMessage, Replica};
-use quorate_core::{ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
+use quorate_core::{BootId, ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
 use quorate_member::driver::Driver;
 use quorate_member::driver::io::{Effects, Event};
 use quorate_member::lifecycle::Phase;
@@ -27,7 +27,7 @@ fn replica(recovery_state: RecoveryState) -> Replica {
             catchup_bytes: 1 << 20,
             feature_level_max: FEATURE_LEVEL,
         },
-        boot_id: Incarnation(1000),
+        boot_id: BootId(1000),
         request_timeout: Duration::from_secs(7),
         read_retry: Duration::from_millis(500),
         apply_lag_max: 5000,

@@ -8,7 +8,7 @@ use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload};
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::rng::Rng;
-use quorate_core::{Incarnation, LogIndex, NodeId, Term, watch};
+use quorate_core::{BootId, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
 
 use super::Body::{OnStore, Plain};
@@ -134,7 +134,7 @@ fn entry(index: u64, payload: Payload) -> Entry {
 }
 
 fn proposal(index: u64, author: Author, operation: impl Into<Operation>) -> Entry {
-    let origin = Provenance::Quorate(Origin { member: OWN, incarnation: Incarnation(1), sequence: index });
+    let origin = Provenance::Quorate(Origin { member: OWN, boot_id: BootId(1), sequence: index });
     entry(index, Payload::Command(codec::encode(&Proposal::new(origin, operation, author))))
 }
 

@@ -15,7 +15,7 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::MemRows;
 use quorate_core::store::io::Batch;
 use quorate_core::store::{Allowance, Shortfall, Store};
-use quorate_core::{Blob, Incarnation, LogIndex, NodeId, Term, raft};
+use quorate_core::{Blob, BootId, LogIndex, NodeId, Term, raft};
 use quorate_jepsen::model::Model;
 use quorate_member::service::call::{Attempt, Call, MethodCall};
 use quorate_member::service::io::{Event, Step};
@@ -135,7 +135,7 @@ impl Standalone {
         author: &Author,
         operations: impl IntoIterator<Item: Into<Operation>>,
     ) -> Vec<Proposal> {
-        let own = |sequence| Provenance::Quorate(Origin { member: ID, incarnation: Incarnation(1), sequence });
+        let own = |sequence| Provenance::Quorate(Origin { member: ID, boot_id: BootId(1), sequence });
         let numbered = (self.store.applied().0.next().0..).zip(operations);
         numbered.map(|(sequence, operation)| Proposal::new(own(sequence), operation, author.clone())).collect()
     }

@@ -77,8 +77,9 @@ mod tests {
     #[test]
     fn frames_are_told_apart_whatever_their_numbers_are() {
         let summary = |message: &PeerMessage| Summary::of(&codec::encode(message).0);
-        let (term, index, boot_id) = (Term(u64::MAX), LogIndex(u64::MAX), Incarnation(u64::MAX));
-        let raft = |body| PeerMessage::Raft(Message { term, incarnation: boot_id, is_normal: true, body });
+        let (term, index, boot_id) = (Term(u64::MAX), LogIndex(u64::MAX), BootId(u64::MAX));
+        let raft =
+            |body| PeerMessage::Raft(Message { term, incarnation: Incarnation(u64::MAX), is_normal: true, body });
         for entries in [0, 10] {
             let entries = vec![Entry { term, index, payload: Payload::Empty }; entries];
             let append = Body::Append { prev_index: index, prev_term: term, entries, commit: index };

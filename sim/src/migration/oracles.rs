@@ -112,7 +112,7 @@ impl Checks {
         let (is_new, provenance) = (self.commit(now, id, entry.index, entry.term)?, provenance(entry));
         if self.log.is_of_quorate(entry.term) {
             let is_reoffered = match provenance {
-                Some(Provenance::Quorate(it)) => self.forwarded.contains(&(it.boot_id(), it.sequence)),
+                Some(Provenance::Quorate(it)) => self.forwarded.contains(&(it.boot_id, it.sequence)),
                 _ => false,
             };
             self.counts.add(Count::Reoffered, u64::from(is_new && is_reoffered));

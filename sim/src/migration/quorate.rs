@@ -6,7 +6,7 @@ use quorate_core::raft::Role;
 use quorate_core::replica::{self, SnapshotChunk, SnapshotId};
 use quorate_core::rows::Rows;
 use quorate_core::store::Store;
-use quorate_core::{Blob, Incarnation, Instant, LogIndex, NodeId, Term};
+use quorate_core::{Blob, BootId, Instant, LogIndex, NodeId, Term};
 use quorate_etcd::adapter;
 use quorate_etcd::adapter::io::{Input, Output};
 use quorate_etcd::etcd_dir::incarnation;
@@ -77,7 +77,7 @@ fn chunk(message: &Message, rows: &(dyn Rows + Sync)) -> SnapshotChunk {
     let member = NodeId(message.from);
     let members = Store::load(member, &rows).expect("the store has written these rows").members();
     SnapshotChunk {
-        snapshot: SnapshotId { member, boot_id: Incarnation(message.term), number: message.index },
+        snapshot: SnapshotId { member, boot_id: BootId(message.term), number: message.index },
         term: Term(message.term),
         sequence: 0,
         index: LogIndex(message.index),

@@ -178,7 +178,7 @@ fn former_log(rng: &mut Rng, member: NodeId, voters: &[NodeId]) -> Recovered {
     let put = |index: u64| {
         let (key, value) = (Blob::from(format!("k{:03}", index % 20).into_bytes()), Blob::from("former"));
         let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
-        let origin = Origin { member, incarnation, sequence: index };
+        let origin = Origin { member, boot_id: BootId(incarnation.0), sequence: index };
         Payload::Command(codec::encode(&Proposal::new(origin.into(), Command::Put(put), Author::Nobody)))
     };
     let length = 1 + rng.below(300);

@@ -385,7 +385,7 @@ mod tests {
     use quorate_core::entry::{Entry, Payload};
     use quorate_core::format::codec;
     use quorate_core::operation::Proposal;
-    use quorate_core::{Incarnation, NodeId, Term};
+    use quorate_core::{BootId, NodeId, Term};
     use quorate_jepsen::auth::Monitor;
     use quorate_jepsen::history::OpId;
 
@@ -407,7 +407,7 @@ mod tests {
         users.iter().for_each(|command| monitor.change(command).unwrap());
         let login = AuthCommand::OpenSession { name: root(), revision: monitor.revision(), secret: "s".into() };
         for (index, command) in (1..).zip(users.into_iter().chain([login])) {
-            let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index };
+            let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index };
             let proposal = Proposal::new(origin.into(), Command::Auth(command), Author::Nobody);
             let payload = Payload::Command(codec::encode(&proposal));
             reference.check_commit(0, &[Entry { term: Term(1), index: LogIndex(index), payload }]).unwrap();

@@ -161,7 +161,7 @@ mod tests {
     use quorate_core::command::Origin;
     use quorate_core::entry::Configuration;
     use quorate_core::operation::Proposal;
-    use quorate_core::{Incarnation, Term};
+    use quorate_core::{BootId, Incarnation, Term};
 
     use super::*;
 
@@ -170,7 +170,7 @@ mod tests {
     }
 
     fn raise(index: u64, level: u32) -> Entry {
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index };
+        let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index };
         let command = Command::RaiseFeatureLevel(FeatureLevel(level));
         entry(index, Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Member))))
     }

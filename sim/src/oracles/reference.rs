@@ -22,7 +22,7 @@ use quorate_core::request::{Alarm, AlarmKind, RequestOp, ResponseOp, TxnRequest,
 use quorate_core::store::View;
 use quorate_core::store::io::Applied;
 use quorate_core::v2::Reply;
-use quorate_core::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Revision};
+use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision};
 use quorate_jepsen::auth::Monitor;
 use quorate_jepsen::model::Model;
 
@@ -725,8 +725,8 @@ fn without_nested_revisions(mut txn: TxnResult) -> TxnResult {
 struct Deduplication {
     seen: BTreeSet<Origin>,
     /// By member and boot: the last entry, and the highest sequence number.
-    boots: BTreeMap<NodeId, BTreeMap<Incarnation, (LogIndex, u64)>>,
-    retired: BTreeSet<(NodeId, Incarnation)>,
+    boots: BTreeMap<NodeId, BTreeMap<BootId, (LogIndex, u64)>>,
+    retired: BTreeSet<(NodeId, BootId)>,
 }
 
 impl Deduplication {
@@ -734,22 +734,22 @@ impl Deduplication {
     fn prune(&mut self) {
         let Self { seen, boots, .. } = self;
         seen.retain(|origin| {
-            let boot = boots.get(&origin.member).and_then(|boots| boots.get(&origin.incarnation));
+            let boot = boots.get(&origin.member).and_then(|boots| boots.get(&origin.boot_id));
             boot.is_some_and(|(_, highest)| *highest - origin.sequence < 1024)
         });
     }
 
     fn admit(&mut self, origin: Origin, at: LogIndex) -> bool {
-        if self.retired.contains(&(origin.member, origin.incarnation)) {
+        if self.retired.contains(&(origin.member, origin.boot_id)) {
             return false;
         }
         let boots = self.boots.entry(origin.member).or_default();
-        if !boots.contains_key(&origin.incarnation) && boots.len() == 8 {
+        if !boots.contains_key(&origin.boot_id) && boots.len() == 8 {
             let oldest = *boots.iter().min_by_key(|(_, (last, _))| *last).expect("eight boots").0;
             boots.remove(&oldest);
             self.retired.insert((origin.member, oldest));
         }
-        let (last, highest) = boots.entry(origin.incarnation).or_insert((at, origin.sequence));
+        let (last, highest) = boots.entry(origin.boot_id).or_insert((at, origin.sequence));
         *highest = (*highest).max(origin.sequence);
         if *highest - origin.sequence >= 1024 || !self.seen.insert(origin) {
             return false;

@@ -182,7 +182,7 @@ impl Observer for Checker {
         let result = match observation {
             Observation::Input(input) => {
                 if let Input::Receive { from, message: PeerMessage::Offer { offer, .. } } = *input
-                    && offer.boot_id == member.config().boot_id()
+                    && offer.boot_id == member.config().boot_id
                 {
                     raft.observe_offer(member.raft(), from, offer);
                 }

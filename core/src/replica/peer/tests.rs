@@ -15,34 +15,31 @@ const GOLDEN: [(&str, &str); 34] = [
         "Raft(Message { term: Term(2), incarnation: Incarnation(3), is_normal: true, body: BootstrapQuery })",
     ),
     ("01 00 02", "Forward { commands: [], hops: 2 }"),
-    ("02 05 06", "ReadIndex { read: 5, boot_id: Incarnation(6) }"),
-    ("03 05 06 0107", "ReadIndexReply { read: 5, boot_id: Incarnation(6), index: Some(LogIndex(7)) }"),
-    ("04 05 06 000e", "LeaderRequest { request_id: 5, boot_id: Incarnation(6), request: KeepAlive(LeaseId(7)) }"),
-    (
-        "05 05 06 0100010e",
-        "LeaderReply { request_id: 5, boot_id: Incarnation(6), reply: Some(KeptAlive(Some(Ttl(7)))) }",
-    ),
+    ("02 05 06", "ReadIndex { read: 5, boot_id: BootId(6) }"),
+    ("03 05 06 0107", "ReadIndexReply { read: 5, boot_id: BootId(6), index: Some(LogIndex(7)) }"),
+    ("04 05 06 000e", "LeaderRequest { request_id: 5, boot_id: BootId(6), request: KeepAlive(LeaseId(7)) }"),
+    ("05 05 06 0100010e", "LeaderReply { request_id: 5, boot_id: BootId(6), reply: Some(KeptAlive(Some(Ttl(7)))) }"),
     ("06 03 010708 00", "Hashes { incarnation: Incarnation(3), hashes: [(LogIndex(7), 8)], wants_reply: false }"),
     (
         "07 010602 03 04 07 05 000000 00 01",
-        "Snapshot(SnapshotChunk { snapshot: SnapshotId { member: NodeId(1), boot_id: Incarnation(6), number: 2 }, \
+        "Snapshot(SnapshotChunk { snapshot: SnapshotId { member: NodeId(1), boot_id: BootId(6), number: 2 }, \
          term: Term(3), sequence: 4, index: LogIndex(7), index_term: Term(5), \
          config: Configuration { voters: {}, outgoing: {}, learners: {} }, rows: [], last: true })",
     ),
     (
         "08 010602 04 0107",
-        "SnapshotAck { snapshot: SnapshotId { member: NodeId(1), boot_id: Incarnation(6), number: 2 }, sequence: 4, \
+        "SnapshotAck { snapshot: SnapshotId { member: NodeId(1), boot_id: BootId(6), number: 2 }, sequence: 4, \
          installed: Some(LogIndex(7)) }",
     ),
     ("09", "Removed"),
     (
         "0a 05 06 02 03",
-        "FollowersReadIndex { read: 5, boot_id: Incarnation(6), term: Term(2), incarnation: Incarnation(3) }",
+        "FollowersReadIndex { read: 5, boot_id: BootId(6), term: Term(2), incarnation: Incarnation(3) }",
     ),
     ("80 00 04", "WantLevel(FeatureLevel(4))"),
     (
         "80 01 010602 fb2c01",
-        "SnapshotWindow { snapshot: SnapshotId { member: NodeId(1), boot_id: Incarnation(6), number: 2 }, bytes: 300 }",
+        "SnapshotWindow { snapshot: SnapshotId { member: NodeId(1), boot_id: BootId(6), number: 2 }, bytes: 300 }",
     ),
     ("80 02 00", "SpaceReport(Recovered)"),
     ("80 02 01", "SpaceReport(Short)"),

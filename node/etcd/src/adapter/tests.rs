@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
-use quorate_core::{ClusterId, Generation, Incarnation, LogIndex, Term, raft};
+use quorate_core::{BootId, ClusterId, Generation, LogIndex, Term, raft};
 
 use super::io::{Input, Output};
 use super::*;
@@ -39,7 +39,7 @@ fn empty_replica() -> Replica {
             catchup_bytes: 1 << 20,
             feature_level_max: FEATURE_LEVEL,
         },
-        boot_id: Incarnation(1000),
+        boot_id: BootId(1000),
         request_timeout: 7 * ELECTION_TIMEOUT,
         read_retry: ELECTION_TIMEOUT / 2,
         apply_lag_max: 5000,

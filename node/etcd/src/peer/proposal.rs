@@ -90,7 +90,7 @@ fn header(origin: Origin, command: &Command, author: &Author, has_guard: bool) -
         (_, Author::Member) => (ROOT.to_owned(), u64::MAX),
         (_, Author::Nobody) => (String::new(), 0),
     };
-    let proposal = Proposal { boot_id: origin.boot_id().0, sequence: origin.sequence, has_guard };
+    let proposal = Proposal { boot_id: origin.boot_id.0, sequence: origin.sequence, has_guard };
     Header { id: request_id(origin), user, auth_revision, proposal: Some(proposal) }
 }
 
@@ -98,7 +98,7 @@ fn header(origin: Origin, command: &Command, author: &Author, has_guard: bool) -
 /// member's ID.
 fn request_id(origin: Origin) -> u64 {
     const COUNTER_BITS: u32 = 48;
-    let counter = origin.boot_id().0.wrapping_add(origin.sequence) & ((1 << COUNTER_BITS) - 1);
+    let counter = origin.boot_id.0.wrapping_add(origin.sequence) & ((1 << COUNTER_BITS) - 1);
     (origin.member.0 << COUNTER_BITS | counter).max(1)
 }
 

@@ -12,7 +12,7 @@ use quorate_core::quota::{self, Rule, Scope};
 use quorate_core::request::{Alarm, AlarmKind, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{Imported, Members, Store, import, import_member};
-use quorate_core::{Blob, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use quorate_core::{Blob, BootId, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
@@ -31,7 +31,7 @@ impl Member {
 
     pub(super) fn apply(&mut self, command: Command) {
         let index = self.store.applied().0.next();
-        let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+        let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 };
         let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Nobody)));
         let batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
         assert!(batch.applied.results[0].1.is_ok(), "{:?}", batch.applied.results);

@@ -117,7 +117,7 @@ pub(super) fn go_on_alone<D: Disk>(
     let departure = may_have_timeline.then(|| archive::Command::SetTimeline(term, None).into());
     let operations = changes.map(|change| Operation::V3(Command::Members(change))).chain(departure);
     let commands = (1..).zip(operations).map(|(sequence, operation)| {
-        let origin = Origin { member: id, incarnation: boot_id.to_field(), sequence };
+        let origin = Origin { member: id, boot_id, sequence };
         Payload::Command(codec::encode(&Proposal::new(Provenance::Quorate(origin), operation, Author::Member)))
     });
     *hard_state = HardState { term, vote: Some(id), commit: hard_state.commit };
@@ -135,7 +135,7 @@ pub(super) fn go_on_alone<D: Disk>(
 
 fn is_forced(provenance: Provenance) -> bool {
     let Provenance::Quorate(origin) = provenance else { return false };
-    crate::archive::forced_boot(BootId(origin.incarnation.0)).to_field() == origin.incarnation
+    crate::archive::forced_boot(origin.boot_id) == origin.boot_id
 }
 
 fn member_change(payload: &Payload) -> Option<(Provenance, MemberChange)> {

@@ -1,7 +1,7 @@
 //! When a member may give up its log or its state. `node/storage/tests/boot.rs` tests damaged logs on real files.
 
 use quorate_core::entry::{Configuration, Entry, Payload, RecoveryState};
-use quorate_core::{ClusterId, Incarnation, Term};
+use quorate_core::{BootId, ClusterId, Incarnation, Term};
 
 use super::restorable::{can_discard, can_restore};
 use super::*;
@@ -301,7 +301,7 @@ mod prepared {
     }
 
     fn change(sequence: u64, change: MemberChange) -> Payload {
-        let origin = Origin { member: NodeId(2), incarnation: Incarnation(1), sequence };
+        let origin = Origin { member: NodeId(2), boot_id: BootId(1), sequence };
         Payload::Command(codec::encode(&Proposal::new(origin.into(), Command::Members(change), Author::Member)))
     }
 
@@ -377,7 +377,7 @@ mod prepared {
                     catchup_bytes: MIB,
                     feature_level_max: FEATURE_LEVEL,
                 },
-                boot_id: Incarnation(2),
+                boot_id: BootId(2),
                 request_timeout: 7 * SECOND,
                 read_retry: SECOND / 2,
                 apply_lag_max: 100,

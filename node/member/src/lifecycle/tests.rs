@@ -6,7 +6,7 @@ use quorate_core::replica::io::Input;
 use quorate_core::request::Member;
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
-use quorate_core::{ClusterId, Generation, Incarnation, NodeId, raft};
+use quorate_core::{BootId, ClusterId, Generation, Incarnation, NodeId, raft};
 
 use super::*;
 use crate::applier;
@@ -49,7 +49,7 @@ impl Alone {
                 catchup_bytes: 1 << 20,
                 feature_level_max: FEATURE_LEVEL,
             },
-            boot_id: Incarnation(2),
+            boot_id: BootId(2),
             request_timeout: REQUEST_TIMEOUT,
             read_retry: SECOND / 2,
             apply_lag_max: 100,

@@ -11,7 +11,7 @@ use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind, PutRequest};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
-use quorate_core::{Blob, ClusterId, Incarnation, LeaseId, NodeId, Term};
+use quorate_core::{Blob, BootId, ClusterId, Incarnation, LeaseId, NodeId, Term};
 
 use super::authenticate::AuthenticateCall;
 use super::call::{Call, MethodCall};
@@ -62,7 +62,7 @@ impl TestMember {
 
     fn apply(&mut self, command: Command) {
         let index = self.store.applied().0.next();
-        let origin = Origin { member: OWN, incarnation: Incarnation(1), sequence: index.0 };
+        let origin = Origin { member: OWN, boot_id: BootId(1), sequence: index.0 };
         let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Member)));
         let batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
         assert!(batch.applied.results[0].1.is_ok(), "{:?}", batch.applied.results);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::format::wal::Damage;
 use quorate_core::request::Member as MemberInfo;
-use quorate_core::{Incarnation, Instant, LogIndex, NodeId, raft, replica, watch};
+use quorate_core::{BootId, Incarnation, Instant, LogIndex, NodeId, raft, replica, watch};
 use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::boot::{self, BootError, BootOptions, BootResult, Conflict, StartEvent, StartOptions, Started};
 use quorate_member::lifecycle::admission_timeout;
@@ -337,7 +337,7 @@ fn replica_config(config: &MemberConfig, sizes: &Sizes, seed: u64, boot_id: u64)
             catchup_bytes: sizes.catchup_bytes,
             feature_level_max: FEATURE_LEVEL,
         },
-        boot_id: Incarnation(boot_id),
+        boot_id: BootId(boot_id),
         request_timeout: admission_timeout(config.election_timeout),
         read_retry: Duration::from_millis(500),
         apply_lag_max: 5000,

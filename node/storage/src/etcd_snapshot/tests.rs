@@ -8,7 +8,7 @@ use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::Store;
-use quorate_core::{Incarnation, NodeId};
+use quorate_core::{BootId, NodeId};
 use quorate_etcd::bolt::Writer;
 use quorate_etcd::peer::{ConfState, Kind};
 use quorate_etcd::snapshot::{Export, RaftPosition};
@@ -17,7 +17,7 @@ use super::*;
 use crate::conversion::peer_urls;
 
 const CLUSTER: ClusterId = ClusterId(9);
-const ID: SnapshotId = SnapshotId { member: NodeId(1), boot_id: Incarnation(5), number: 1 };
+const ID: SnapshotId = SnapshotId { member: NodeId(1), boot_id: BootId(5), number: 1 };
 /// The last entry in the databases.
 const INDEX: u64 = 30;
 

@@ -17,7 +17,7 @@ use quorate_core::rng::Rng;
 use quorate_core::rows::{MemRows, Rows};
 use quorate_core::store::Store;
 use quorate_core::store::io::Applied;
-use quorate_core::{Blob, ClusterId, FeatureLevel, Incarnation, Instant, LogIndex, NodeId};
+use quorate_core::{Blob, BootId, ClusterId, FeatureLevel, Instant, LogIndex, NodeId};
 use quorate_member::applier::Published;
 use quorate_member::applier::io::Recorder as _;
 use quorate_member::archive::{Action, Archiver, Backlog, Config, Job, Reply, Report, Request, Ticket, WallTime};
@@ -107,7 +107,7 @@ struct Member {
     backlog: Backlog,
     clocks: Clocks,
     ahead: i64,
-    boot: Incarnation,
+    boot: BootId,
     /// Whether it knows its successor. Otherwise a former leader finishes its uploads.
     knows_leader: bool,
 }
@@ -183,7 +183,7 @@ impl Cluster {
         config.retention = flags.retention;
         let archiver =
             Archiver::new(id(member), vec![CLUSTER], config, flags.recipients, backlog.clone(), self.rng.next_u64());
-        Member { archiver, backlog, clocks, ahead, boot: Incarnation(self.rng.next_u64()), knows_leader: true }
+        Member { archiver, backlog, clocks, ahead, boot: BootId(self.rng.next_u64()), knows_leader: true }
     }
 
     pub(super) fn restart(&mut self, member: usize) {
@@ -247,8 +247,8 @@ impl Cluster {
     }
 
     pub(super) fn propose(&mut self, command: impl Into<Operation>) {
-        let (member, incarnation) = (id(self.leader), self.members[self.leader].boot);
-        let origin = Origin { member, incarnation, sequence: self.server.store.applied().0.next().0 };
+        let (member, boot_id) = (id(self.leader), self.members[self.leader].boot);
+        let origin = Origin { member, boot_id, sequence: self.server.store.applied().0.next().0 };
         self.apply(Payload::Command(codec::encode(&Proposal::new(
             Provenance::Quorate(origin),
             command,

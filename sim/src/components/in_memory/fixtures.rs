@@ -8,7 +8,7 @@ use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Rec
 use quorate_core::replica::Config;
 use quorate_core::replica::io::Request;
 use quorate_core::request::{Member, PutRequest};
-use quorate_core::{Blob, ClusterId, Generation, Incarnation, LogIndex, NodeId, Term, raft};
+use quorate_core::{Blob, BootId, ClusterId, Generation, Incarnation, LogIndex, NodeId, Term, raft};
 
 pub(crate) const MILLI: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ pub(crate) fn config(member: u64) -> Config {
             catchup_bytes: 1 << 20,
             feature_level_max: FEATURE_LEVEL,
         },
-        boot_id: Incarnation(1000 + member),
+        boot_id: BootId(1000 + member),
         request_timeout: REQUEST_TIMEOUT,
         read_retry: 500 * MILLI,
         apply_lag_max: 5000,

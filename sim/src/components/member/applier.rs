@@ -12,7 +12,7 @@ use quorate_core::replica::io::Input as Report;
 use quorate_core::request::{DeleteRangeRequest, KeyRange, Lease, PutRequest, RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_core::rows::Rows as _;
-use quorate_core::{Blob, Generation, Incarnation, Instant, LeaseId, NodeId, Revision, StreamId, Ttl, watch};
+use quorate_core::{Blob, BootId, Generation, Instant, LeaseId, NodeId, Revision, StreamId, Ttl, watch};
 use quorate_member::applier::{Applier, Config, Figures, Input, io};
 use quorate_member::rpc::Rpc;
 use quorate_member::service::waits_for_index;
@@ -41,7 +41,7 @@ fn put(key: &[u8], bytes: usize) -> Command {
 }
 
 fn snapshot(number: u64) -> SnapshotId {
-    SnapshotId { member: OWN, boot_id: Incarnation(1), number }
+    SnapshotId { member: OWN, boot_id: BootId(1), number }
 }
 
 fn read(number: u64) -> Input {

@@ -11,7 +11,7 @@ use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::rng::Rng;
-use quorate_core::{Blob, Incarnation, NodeId, RequestId, v2};
+use quorate_core::{Blob, BootId, NodeId, RequestId, v2};
 
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{self, SECOND, command, put_request, record};
@@ -27,8 +27,7 @@ pub(super) const SHORT_LOG: u64 = 1_000;
 
 /// Returns settings with five heartbeats per election timeout.
 pub(crate) fn config(election_timeout: Duration, rng: &mut Rng) -> Config {
-    let mut config =
-        Config { boot_id: Incarnation(rng.next_u64() >> 1), read_retry: SECOND / 5, ..fixtures::config(0) };
+    let mut config = Config { boot_id: BootId(rng.next_u64() >> 1), read_retry: SECOND / 5, ..fixtures::config(0) };
     (config.raft.heartbeat, config.raft.election_timeout) = (election_timeout / 5, election_timeout);
     config.raft.seed = rng.next_u64();
     config

@@ -13,7 +13,9 @@ use quorate_core::replica::{PeerMessage, Replica};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_core::store::{Members, StateHash};
-use quorate_core::{ClusterId, FeatureLevel, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision, Term, v2};
+use quorate_core::{
+    BootId, ClusterId, FeatureLevel, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision, Term, v2,
+};
 
 use super::steps::{ONE, SHORT_LOG, THREE, TWO, config, proposal, put, v2_command};
 use crate::components::Outcome;
@@ -107,7 +109,7 @@ pub(super) fn start(rng: &mut Rng) -> Outcome {
             (log.entries[2].payload, log.hard_state.commit) = (Payload::Empty, LogIndex(3));
         }
         Some(Evidence::NativeProposal) => {
-            let origin = Provenance::Quorate(Origin { member: TWO, incarnation: Incarnation(1), sequence: 1 });
+            let origin = Provenance::Quorate(Origin { member: TWO, boot_id: BootId(1), sequence: 1 });
             log.entries.push(Entry { payload: Payload::Command(proposal(origin, put(1))), ..entry(4, put(1)) });
         }
         None => {}

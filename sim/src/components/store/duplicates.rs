@@ -6,7 +6,7 @@ use quorate_core::auth::Author;
 use quorate_core::command::{Command, Origin};
 use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::rng::Rng;
-use quorate_core::{Incarnation, store};
+use quorate_core::{BootId, store};
 
 use crate::components::Outcome;
 use crate::components::standalone::{ID, Standalone, put};
@@ -19,7 +19,7 @@ const BOOTS: (usize, usize) = (8, 256);
 
 /// Commits a proposal, and returns whether it was applied.
 fn commit(member: &mut Standalone, boot: u64, sequence: u64) -> bool {
-    let origin = Provenance::Quorate(Origin { member: ID, incarnation: Incarnation(boot), sequence });
+    let origin = Provenance::Quorate(Origin { member: ID, boot_id: BootId(boot), sequence });
     !member.execute(&[Proposal::new(origin, Command::Put(put("key", "value")), Author::Member)]).events.is_empty()
 }
 

@@ -34,7 +34,7 @@ impl Process {
                         let (index, published) = (applied.index, self.published.applied);
                         assert!(index <= published, "entry {index} is answered while readers see entry {published}");
                         for (provenance, _) in &applied.results {
-                            let is_own = matches!(provenance, Provenance::Quorate(it) if it.boot_id() == self.boot_id)
+                            let is_own = matches!(provenance, Provenance::Quorate(it) if it.boot_id == self.boot_id)
                                 || matches!(provenance, Provenance::ViaEtcd { boot_id, .. } if *boot_id == self.boot_id);
                             assert!(is_own, "a reply was built for another process");
                         }

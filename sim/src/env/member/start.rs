@@ -8,7 +8,7 @@ use quorate_core::replica::{self, Replica};
 use quorate_core::request::Member as Published;
 use quorate_core::rng::Rng;
 use quorate_core::store::LeaseRecord;
-use quorate_core::{FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, raft, watch};
+use quorate_core::{BootId, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, raft, watch};
 use quorate_member::applier;
 use quorate_member::backend::BackendError;
 use quorate_member::boot::{self, BootError, BootOptions, StartEvent, StartOptions, Started, Storage};
@@ -168,7 +168,7 @@ impl Process {
             replica: replica_config(start, &sizes, rng),
             now,
         };
-        let boot_id = options.replica.boot_id();
+        let boot_id = options.replica.boot_id;
         let mut storage = SimStorage { disk, backends };
         let mut load_error = None;
         let observe_start = &mut |event| {
@@ -258,7 +258,7 @@ fn replica_config(start: &Start<'_>, sizes: &Sizes, rng: &mut Rng) -> replica::C
             catchup_bytes: sizes.catchup_bytes,
             feature_level_max: start.level,
         },
-        boot_id: Incarnation(rng.next_u64()),
+        boot_id: BootId(rng.next_u64()),
         request_timeout: admission_timeout(Duration::from_nanos(knobs.election)),
         read_retry: Duration::from_nanos(knobs.read_retry),
         apply_lag_max: knobs.apply_lag_max,

@@ -13,7 +13,7 @@ use quorate_core::request::RequestOp;
 use quorate_core::rng::Rng;
 use quorate_core::store::LeaseChange;
 use quorate_core::store::io::Applied;
-use quorate_core::{Incarnation, Instant, LeaseId, NodeId, RequestId, Term, Ttl};
+use quorate_core::{BootId, Instant, LeaseId, NodeId, RequestId, Term, Ttl};
 use quorate_etcd::etcd_dir::RawEntry;
 use quorate_etcd::peer::{Answer, Kind, Message, Program, Question, Version};
 
@@ -222,7 +222,7 @@ impl Etcd {
         let expiries = self.expiries()?;
         let Some((record, _)) = record else { return Some(Answer::KeepAlive(None)) };
         *expiries.get_mut(&lease).filter(|expiry| **expiry > cx.local)? = cx.local + seconds(record.lease.ttl);
-        let requester = Requester::Member { id: cx.id, boot_id: Incarnation(0), request_id: 0 };
+        let requester = Requester::Member { id: cx.id, boot_id: BootId(0), request_id: 0 };
         cx.oracles.leases.observe_renewal(place(cx.id), requester, lease);
         cx.oracles.leases.observe_renewal_reply(cx.now, place(cx.id), &requester);
         Some(Answer::KeepAlive(Some(record.lease.ttl)))

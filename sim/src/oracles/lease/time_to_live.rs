@@ -23,7 +23,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::request::KeyRange;
 use quorate_core::store::LeaseChange;
 use quorate_core::store::io::Applied;
-use quorate_core::{Blob, Incarnation, LeaseId, NodeId, Revision, Term, Ttl};
+use quorate_core::{Blob, BootId, LeaseId, NodeId, Revision, Term, Ttl};
 use quorate_jepsen::model::Kv;
 
 use super::{Leases, Lifetime, is_reused, nanos};
@@ -53,7 +53,7 @@ pub enum Requester {
         /// The member.
         id: NodeId,
         /// The boot ID of its process.
-        boot_id: Incarnation,
+        boot_id: BootId,
         /// Its ID for the request.
         request_id: u64,
     },
@@ -383,7 +383,7 @@ mod tests {
     #[test]
     fn a_renewal_may_take_effect_at_any_time_until_its_reply() {
         let mut leases = granted();
-        let requester = Requester::Member { id: NodeId(2), boot_id: Incarnation(1), request_id: 1 };
+        let requester = Requester::Member { id: NodeId(2), boot_id: BootId(1), request_id: 1 };
         leases.observe_renewal(0, requester, ID);
         assert_eq!(accepted(&mut leases, 108 * SECOND), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
         leases.observe_renewal_reply(105 * SECOND, 0, &requester);

@@ -138,7 +138,7 @@ mod tests {
     use quorate_core::format::codec;
     use quorate_core::operation::Proposal;
     use quorate_core::rows::{MemRows, RowWrite};
-    use quorate_core::{Incarnation, NodeId, Term};
+    use quorate_core::{BootId, NodeId, Term};
 
     use super::*;
     use crate::oracles::fixtures::put_request;
@@ -148,7 +148,7 @@ mod tests {
         let put = |value: &'static str| Command::Put(put_request("a", value));
         let mut reference = Reference::new(None, false);
         for (index, command) in (1..).zip([put("1"), put("22"), Command::Compact { revision: Revision(3) }]) {
-            let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index };
+            let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index };
             let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Nobody)));
             reference.check_commit(0, &[Entry { term: Term(1), index: LogIndex(index), payload }]).unwrap();
         }

@@ -41,7 +41,7 @@ impl Log {
 
     /// Returns the origin of member 1's proposal that is to become the next entry.
     pub(super) fn next_origin(&self) -> Origin {
-        Origin { member: NodeId(1), incarnation: BOOT_ID.to_field(), sequence: self.entries.len() as u64 + 100 }
+        Origin { member: NodeId(1), boot_id: BOOT_ID, sequence: self.entries.len() as u64 + 100 }
     }
 
     pub(super) fn propose(&mut self, author: Author, command: Command, version: Version) -> &mut Self {

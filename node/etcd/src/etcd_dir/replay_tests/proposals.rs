@@ -309,7 +309,7 @@ fn commands_that_could_harm_etcd_are_not_encoded() {
 #[test]
 fn the_id_of_a_request_begins_with_its_member_and_is_never_zero() {
     let id = |member, boot_id, sequence| {
-        let origin = Origin { member: NodeId(member), incarnation: Incarnation(boot_id), sequence };
+        let origin = Origin { member: NodeId(member), boot_id: BootId(boot_id), sequence };
         let data = encode_command(origin, &Command::LeaseRevoke(LeaseId(1)), &Author::Nobody, VERSIONS[0]);
         Replicated::decode(data.unwrap()).unwrap().header.unwrap().id
     };

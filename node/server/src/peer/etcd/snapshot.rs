@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quorate_core::replica::{ChunkAck, SnapshotChunk, SnapshotId};
 use quorate_core::rows::Rows;
-use quorate_core::{Incarnation, NodeId};
+use quorate_core::{BootId, NodeId};
 use quorate_etcd::adapter::io::Input;
 use quorate_etcd::peer::{Message, frames};
 use quorate_storage::etcd_snapshot::{ConvertError, convert};
@@ -162,7 +162,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     /// Converts the database in `spool` on a blocking thread, and passes its chunks to the adapter.
     async fn install(&self, message: Message, spool: Spool) -> Result<(), TransferError> {
         let number = self.snapshots.begun.fetch_add(1, Ordering::Relaxed);
-        let snapshot = SnapshotId { member: NodeId(message.from), boot_id: Incarnation(0), number };
+        let snapshot = SnapshotId { member: NodeId(message.from), boot_id: BootId(0), number };
         let cluster = self.directory.identity().cluster;
         let (converted, mut chunks) = mpsc::channel(1);
         let converting = tokio::task::spawn_blocking(move || {

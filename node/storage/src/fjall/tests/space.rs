@@ -9,7 +9,7 @@ use quorate_core::format::codec;
 use quorate_core::operation::Proposal;
 use quorate_core::replica::{self, ChunkAck, PeerMessage, SnapshotId};
 use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
-use quorate_core::{Incarnation, Term, watch};
+use quorate_core::{BootId, Term, watch};
 use quorate_member::applier::io::Effects;
 use quorate_member::applier::{Applier, Config, Input, Slices};
 
@@ -38,7 +38,7 @@ fn applier(folder: &Path, options: Options) -> Applier<FjallBackends> {
 /// Applies `command` and finishes any compaction. Returns the defragmentation that the applier has started.
 fn apply(applier: &mut Applier<FjallBackends>, command: Command) -> Option<Defragmentation> {
     let index = applier.applied().next();
-    let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index.0 };
+    let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 };
     let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Nobody)));
     let mut inputs = VecDeque::from([Input::Apply(vec![Entry { term: Term(1), index, payload }])]);
     let mut effects = Effects::default();
@@ -139,7 +139,7 @@ fn a_stalled_transfer_is_ended_once_its_tables_do_not_fit() {
         put_command("a", std::iter::repeat_with(|| noise(&mut state)).flatten().take(6 << 20).collect()),
     );
     defragment(&mut applier);
-    let snapshot = SnapshotId { member: NodeId(1), boot_id: Incarnation(1), number: 1 };
+    let snapshot = SnapshotId { member: NodeId(1), boot_id: BootId(1), number: 1 };
     turn(&mut applier, Some(Input::ReadSnapshot { snapshot, to: NodeId(2) }));
     for _ in 0..3 {
         apply(&mut applier, put_command("b", vec![1]));

@@ -7,7 +7,7 @@ use quorate_core::format::codec;
 use quorate_core::operation::Proposal;
 use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
 use quorate_core::store::Store;
-use quorate_core::{Incarnation, Term};
+use quorate_core::{BootId, Term};
 
 use super::*;
 
@@ -51,7 +51,7 @@ fn tombstones_are_read_compacted_and_flushed_like_other_rows() {
         store.limit_deletes(0);
         let (mut states, mut keys) = (Vec::new(), std::collections::BTreeSet::new());
         for (index, command) in (1..).zip(&commands) {
-            let origin = Origin { member: NodeId(1), incarnation: Incarnation(1), sequence: index };
+            let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index };
             let payload =
                 Payload::Command(codec::encode(&Proposal::new(origin.into(), command.clone(), Author::Nobody)));
             let entries = [Entry { term: Term(1), index: LogIndex(index), payload }];

@@ -7,7 +7,7 @@ use quorate_core::command::Command;
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{LeaderReply, LeaderRequest, PeerMessage, Replica};
 use quorate_core::store::{LeaseChange, LeaseRecord};
-use quorate_core::{Incarnation, Instant, LeaseId, LogIndex, Ttl, raft};
+use quorate_core::{BootId, Instant, LeaseId, LogIndex, Ttl, raft};
 
 use super::{RaftStep, Step, leads};
 use crate::oracles::rules::{Check, require};
@@ -34,7 +34,7 @@ pub(super) struct Leases {
     /// Whether the member leads, and has applied an entry of its own term.
     is_timing: bool,
     /// The lease and the arrival time of each keep-alive at this leader, by the sender's boot ID and request ID.
-    renewals: BTreeMap<(Incarnation, u64), (LeaseId, Instant)>,
+    renewals: BTreeMap<(BootId, u64), (LeaseId, Instant)>,
     /// The time at which each pending read index was requested from Raft.
     reads: BTreeMap<u64, Instant>,
     /// A quorum has confirmed this member's leadership after this time.
@@ -87,7 +87,7 @@ impl Leases {
         }
     }
 
-    fn observe_renewal(&mut self, now: Instant, request: (Incarnation, u64), id: LeaseId) {
+    fn observe_renewal(&mut self, now: Instant, request: (BootId, u64), id: LeaseId) {
         self.renewals.entry(request).or_insert((id, now));
     }
 

@@ -62,7 +62,7 @@ impl Reads {
                 }
             }
             Input::Receive { message: PeerMessage::Offer { offer, read: Some(read) }, .. }
-                if offer.boot_id == replica.config().boot_id() && self.unanswered.contains(&read) =>
+                if offer.boot_id == replica.config().boot_id && self.unanswered.contains(&read) =>
             {
                 self.offered.entry(read).or_insert(offer.index);
                 self.confirm_offered(replica.applied_index());
