@@ -51,7 +51,7 @@ impl RevisionLimits {
 }
 
 /// The watchers that need events of a large revision, but do not get them from this pass.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unserved {
     revision: Revision,
     /// Watchers whose response is too large, with its size.

@@ -122,6 +122,13 @@ pub enum Input {
     AbandonSnapshot(SnapshotId),
     /// An input to the watch hub.
     Watch(watch::Input),
+    /// The past events that a [`HistoryRead`] has found for the watch hub.
+    EventsRead {
+        /// The hub's input.
+        result: watch::Input,
+        /// The watchers whose events the read has left out.
+        unserved: watch::Unserved,
+    },
     /// Reclaim unused disk space. (etcd: Defragment)
     Defragment,
     /// Check the stored data for corruption.
@@ -189,9 +196,6 @@ pub struct Applier<B: Backends> {
     log_tail: BTreeMap<LogIndex, Term>,
     published: Arc<Published<Snap<B>>>,
     hub_outputs: Vec<watch::Output>,
-    /// The watchers that the history read in progress has left out. The read stores them here, because the released
-    /// [`Input`] cannot carry them.
-    unserved: Arc<Mutex<watch::Unserved>>,
     /// See [`Store::limit_deletes`].
     delete_bytes_max: u64,
     /// The index that the running flush, if any, makes durable.
@@ -232,7 +236,7 @@ quorate_core::at_rest! {
     Applier<B: Backends> {
         temporary: hub_outputs, compacting, outgoing, incoming, is_state_lost, spare_bytes;
         parts: hub;
-        lasting: config, backends, backend, generation, store, sessions, log_tail, published, unserved,
+        lasting: config, backends, backend, generation, store, sessions, log_tail, published,
             delete_bytes_max, flushing, unflushed, unflushed_bytes, unflushed_bytes_max, reclaim, peak_bytes,
             kept_index_bytes_max, index_limit_bytes, peak_index_bytes, revision_limits, boot_id, reply_limits, recorder;
     }
@@ -289,7 +293,6 @@ impl<B: Backends> Applier<B> {
             log_tail: BTreeMap::new(),
             published,
             hub_outputs: Vec::new(),
-            unserved: Arc::default(),
             delete_bytes_max: DELETE_BYTES_MAX,
             flushing,
             unflushed: VecDeque::new(),
@@ -507,6 +510,10 @@ impl<B: Backends> Applier<B> {
                 }
                 Input::AbandonSnapshot(snapshot) => self.abandon_snapshot(snapshot)?,
                 Input::Watch(input) => self.watch(now, input, effects),
+                Input::EventsRead { result, unserved } => {
+                    self.hub.leave_out(unserved, &mut self.hub_outputs);
+                    self.watch(now, result, effects);
+                }
                 Input::Verify => effects.verify = Some(self.backend.verify()),
                 Input::Defragment => self.defragment(effects)?,
             }

@@ -125,7 +125,7 @@ impl Host<'_> {
                 let is_slow = !self.env.is_healed && !self.env.is_embedded && rng.chance(1, 4);
                 let at = now + 1 + long_tail(rng, if is_slow { 20 * MILLI } else { self.env.setup.latencies.apply });
                 let input = Box::new(read.run());
-                if matches!(*input, applier::Input::Watch(_)) && self.env.is_in_touch(member) {
+                if matches!(*input, applier::Input::EventsRead { .. }) && self.env.is_in_touch(member) {
                     self.oracles.catch_ups.observe_past_events(now, member);
                 }
                 self.env.events.push(at, queue::member(member, 4), Event::HistoryRead { member, epoch, input });

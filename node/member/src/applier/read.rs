@@ -1,7 +1,7 @@
 //! Reads that run outside the applier's thread, because they would delay applying entries.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use quorate_core::replica::SnapshotId;
 use quorate_core::rows::Rows;
@@ -23,8 +23,6 @@ pub(super) enum Read<S> {
         bytes_max: u64,
         previous: bool,
         keys: Box<watch::WatchedKeys>,
-        /// Receives the watchers whose events the read leaves out.
-        unserved: Arc<Mutex<watch::Unserved>>,
         published: Arc<Published<S>>,
     },
     /// The next chunk of a snapshot for a follower: about `bytes` bytes of rows, starting at key `from`.
@@ -36,15 +34,16 @@ impl<S: Rows> HistoryRead<S> {
     #[must_use]
     pub fn run(self) -> Input {
         match self.0 {
-            Read::Events { job, from, through, bytes_max, previous, keys, unserved, published } => {
+            Read::Events { job, from, through, bytes_max, previous, keys, published } => {
                 let Published { view, rows, .. } = &*published;
-                Input::Watch(match keys.read(view, rows, (from, through), bytes_max, previous) {
-                    Ok((events, through, left_out)) => {
-                        *unserved.lock().expect("no holder panics") = left_out;
-                        watch::Input::History { job, through, events }
-                    }
-                    Err(_) => watch::Input::HistoryCompacted { job, compacted: view.compacted() },
-                })
+                let (result, unserved) = match keys.read(view, rows, (from, through), bytes_max, previous) {
+                    Ok((events, through, unserved)) => (watch::Input::History { job, through, events }, unserved),
+                    Err(_) => (
+                        watch::Input::HistoryCompacted { job, compacted: view.compacted() },
+                        watch::Unserved::default(),
+                    ),
+                };
+                Input::EventsRead { result, unserved }
             }
             Read::Chunk { snapshot, rows, from, bytes } => {
                 let (chunk, next) = read_chunk(&*rows, &from, bytes);

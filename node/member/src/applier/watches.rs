@@ -44,17 +44,14 @@ impl<B: Backends> Applier<B> {
     }
 
     pub(super) fn watch(&mut self, now: Instant, input: watch::Input, effects: &mut io::Effects<Snap<B>>) {
-        if matches!(input, watch::Input::History { .. }) {
-            self.hub.leave_out(take(&mut self.unserved.lock().expect("no holder panics")), &mut self.hub_outputs);
-        }
         self.hub.step(now, input, &PreviousIn(&self.published), &mut self.hub_outputs);
         for output in self.hub_outputs.drain(..) {
             match output {
                 watch::Output::Send(stream, response) => effects.watch.push((stream, response)),
                 watch::Output::ReadHistory { job, from, through, bytes_max, previous } => {
                     let published = Arc::clone(&self.published);
-                    let (keys, unserved) = (Box::new(self.hub.history_keys()), Arc::clone(&self.unserved));
-                    let read = Read::Events { job, from, through, bytes_max, previous, keys, unserved, published };
+                    let keys = Box::new(self.hub.history_keys());
+                    let read = Read::Events { job, from, through, bytes_max, previous, keys, published };
                     effects.history.push(HistoryRead(read));
                 }
             }
