@@ -112,6 +112,9 @@
 //!     auto_compaction: None,
 //!     publish: None,
 //!     initial_members: Vec::new(),
+//!     leader_priority: 0,
+//!     snapshot_window_bytes: 4 << 20,
+//!     elects_early: false,
 //! };
 //! let mut now = Instant(0);
 //! let rows = MemRows::default();

@@ -117,7 +117,7 @@ pub use membership::{TargetMembership, UNKNOWN_INCARNATION};
 pub use message::{Body, Message};
 pub use rollback::Rollback;
 
-use eviction::{EvictedPrefix, Eviction, Reader};
+use eviction::{EvictedPrefix, Eviction, Reader, StoredLog};
 use former_cluster::LeaderCheck;
 use log::Log;
 use offer::{EarlyCommit, Offered};
@@ -319,8 +319,8 @@ pub struct MatchIndex {
 }
 
 impl Raft {
-    /// Creates a follower from the state recovered from its write-ahead log. It sends nothing before the first call to
-    /// [`Raft::step`].
+    /// Creates a follower from the content of its write-ahead log, such as a [`Recovered`]. It sends nothing before the
+    /// first call to [`Raft::step`].
     ///
     /// `applied` is the applied index of the member's backend. Entries up to that index are not emitted again.
     ///
@@ -328,18 +328,8 @@ impl Raft {
     /// Panics if the recovered entries have gaps, or if `applied` is before the start or after the end of the log. A
     /// member that has lost its log must therefore clear its backend too.
     #[must_use]
-    pub fn new(config: Config, recovered: Recovered, applied: LogIndex, now: Instant) -> Self {
-        Self::with_prefix(config, EvictedPrefix::new(&recovered, u64::MAX), recovered, applied, now)
-    }
-
-    /// Creates a follower whose log consists of `prefix` and the later entries of `recovered`.
-    pub(crate) fn with_prefix(
-        config: Config,
-        prefix: EvictedPrefix,
-        recovered: Recovered,
-        applied: LogIndex,
-        now: Instant,
-    ) -> Self {
+    pub fn new(config: Config, log: impl Into<StoredLog>, applied: LogIndex, now: Instant) -> Self {
+        let StoredLog { prefix, recovered } = log.into();
         let Recovered { identity, hard_state, start_index, start_term, entries, .. } = recovered;
         let EvictedPrefix { mut log, memory_bytes } = prefix;
         log.extend_durable(entries);

@@ -16,10 +16,9 @@ use core::time::Duration;
 
 use crate::auth::Author;
 use crate::command::{Command, Outcome};
-use crate::entry::Recovered;
 use crate::error::Error;
 use crate::operation::{Operation, OperationResult};
-use crate::raft::eviction::EvictedPrefix;
+use crate::raft::eviction::StoredLog;
 use crate::raft::{self, Raft, Role};
 use crate::request::{Alarm, Member};
 use crate::store::io::Applied;
@@ -129,6 +128,14 @@ pub struct Config {
     /// The initial members according to this member's configuration (etcd: initial-cluster). The first leader proposes
     /// their member records.
     pub initial_members: Vec<Member>,
+    /// This member's priority as a leader at its start. The lowest is 0, with which it never asks to lead.
+    pub leader_priority: u64,
+    /// The memory for the unacknowledged chunks of each snapshot transfer. One chunk may exceed it. A value below 4 MiB
+    /// counts as 4 MiB.
+    pub snapshot_window_bytes: u64,
+    /// Whether a member that restarts asks for pre-votes early, because all others may have restarted too. (etcd:
+    /// `--initial-election-tick-advance`)
+    pub elects_early: bool,
 }
 
 /// The state machine of one cluster member. See the [module documentation](self).
@@ -158,8 +165,6 @@ pub struct Replica {
     leases: Leases,
     membership: Membership,
     snapshots_sent: u64,
-    /// See [`Replica::set_snapshot_window`].
-    snapshot_window_bytes: u64,
     receiver: Option<SnapshotReceiver>,
     hashes: StateHashes,
     exclusion: Exclusion,
@@ -187,40 +192,30 @@ crate::at_rest! {
         temporary: raft_outputs, receiver, is_excluded;
         parts: raft, leading, waiting, proposals, results, publication, reads, polls, leader_requests, leases, membership,
             exclusion, pace, handovers, space, level;
-        lasting: config, member, now, status, leader_since, applied, snapshots_sent, snapshot_window_bytes, hashes,
+        lasting: config, member, now, status, leader_since, applied, snapshots_sent, hashes,
             candidacy, turn, revision, compactor, following, is_fenced, traffic, observer;
     }
 }
 
 impl Replica {
-    /// Creates the replica of a starting member. `recovered` is the content of its write-ahead log. `applied`, `leases`
-    /// and `members` come from its applied state.
+    /// Creates the replica of a starting member. `log` is the content of its write-ahead log, such as a
+    /// [`Recovered`](crate::entry::Recovered). `applied`, `leases` and `members` come from its applied state.
     #[must_use]
     pub fn new(
-        config: Config,
-        recovered: Recovered,
-        applied: LogIndex,
-        leases: &[LeaseRecord],
-        members: Arc<Members>,
-        now: Instant,
-    ) -> Self {
-        Self::with_prefix(config, EvictedPrefix::new(&recovered, u64::MAX), recovered, applied, leases, members, now)
-    }
-
-    /// Creates a replica whose log consists of `prefix` and the later entries of `recovered`, and has a memory limit.
-    #[must_use]
-    pub fn with_prefix(
         mut config: Config,
-        prefix: EvictedPrefix,
-        recovered: Recovered,
+        log: impl Into<StoredLog>,
         applied: LogIndex,
         leases: &[LeaseRecord],
         members: Arc<Members>,
         now: Instant,
     ) -> Self {
         config.read_retry = config.read_retry.min(config.raft.election_timeout / 2);
-        let member = recovered.identity.member;
-        let raft = Raft::with_prefix(config.raft.clone(), prefix, recovered, applied, now);
+        config.snapshot_window_bytes = config.snapshot_window_bytes.max(snapshot::WINDOW_BYTES_MIN);
+        let mut raft = Raft::new(config.raft.clone(), log, applied, now);
+        if config.elects_early {
+            raft.advance_election();
+        }
+        let member = raft.identity().member;
         let status = raft.status().clone();
         Self {
             member,
@@ -241,12 +236,11 @@ impl Replica {
             leases: Leases::new(&config, leases),
             membership: Membership::new(members, now),
             snapshots_sent: 0,
-            snapshot_window_bytes: snapshot::WINDOW_BYTES_MIN,
             receiver: None,
             hashes: StateHashes::default(),
             exclusion: Exclusion::new(now),
             pace: Pace::default(),
-            candidacy: Candidacy::default(),
+            candidacy: Candidacy::new(config.leader_priority),
             handovers: Handovers::new(member, &config),
             space: Space::default(),
             turn: turn::Turn::default(),
@@ -290,13 +284,6 @@ impl Replica {
     #[must_use]
     pub fn beginning_with_majority(mut self) -> Self {
         self.raft.begin_with_majority();
-        self
-    }
-
-    /// Lets a member that restarts ask for pre-votes early, because all others may have restarted too.
-    #[must_use]
-    pub fn with_early_election(mut self) -> Self {
-        self.raft.advance_election();
         self
     }
 

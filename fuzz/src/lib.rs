@@ -170,6 +170,9 @@ fn a_member() -> Replica {
         auto_compaction: None,
         publish: None,
         initial_members: Vec::new(),
+        leader_priority: 0,
+        snapshot_window_bytes: 4 << 20,
+        elects_early: false,
     };
     Replica::new(config, recovered, LogIndex(3), &[], std::sync::Arc::default(), Instant(0))
 }

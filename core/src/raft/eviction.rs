@@ -90,6 +90,22 @@ impl Eviction {
     }
 }
 
+/// The content of a starting member's write-ahead log.
+#[derive(Debug)]
+pub struct StoredLog {
+    /// The oldest entries, and the memory limit.
+    pub prefix: EvictedPrefix,
+    /// The entries after `prefix`, and the other records.
+    pub recovered: Recovered,
+}
+
+/// Keeps all entries in memory, so that the driver never has to read them back.
+impl From<Recovered> for StoredLog {
+    fn from(recovered: Recovered) -> Self {
+        Self { prefix: EvictedPrefix::new(&recovered, u64::MAX), recovered }
+    }
+}
+
 /// The oldest entries of a starting member's log, which are evicted as they are read.
 #[derive(Debug)]
 pub struct EvictedPrefix {

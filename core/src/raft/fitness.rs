@@ -163,7 +163,7 @@ mod tests {
     use crate::entry::{Configuration, Entry, HardState, Identity, Payload, Recovered, RecoveryState};
     use crate::format::codec;
     use crate::operation::Proposal;
-    use crate::raft::eviction::EvictedPrefix;
+    use crate::raft::eviction::{EvictedPrefix, StoredLog};
     use crate::raft::{Config, Input};
     use crate::{ClusterId, Generation, Incarnation, Instant, LeaseId, Revision, Term};
 
@@ -182,7 +182,8 @@ mod tests {
             generation: Generation::first(incarnation),
         };
         let config = Config::for_tests();
-        let mut raft = Raft::with_prefix(config, EvictedPrefix::new(&log, 1_000), log, LogIndex(0), Instant(0));
+        let log = StoredLog { prefix: EvictedPrefix::new(&log, 1_000), recovered: log };
+        let mut raft = Raft::new(config, log, LogIndex(0), Instant(0));
         raft.step(Instant(0), Input::Wake, &mut Vec::new());
         raft
     }

@@ -188,8 +188,8 @@ pub enum Output {
         /// The records to append to the write-ahead log.
         records: Vec<Record>,
     },
-    /// Read entries from the write-ahead log, and then report [`Input::LogRead`]. Only a replica from
-    /// [`Replica::with_prefix`] requests this.
+    /// Read entries from the write-ahead log, and then report [`Input::LogRead`]. Only a replica whose
+    /// [log](crate::raft::eviction::StoredLog) has a memory limit requests this.
     ReadLog(LogRead),
     /// Apply entries in order, and then report [`Input::Applied`].
     Apply {

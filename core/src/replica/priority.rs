@@ -46,7 +46,7 @@ pub(super) fn validity(election_timeout: Duration) -> Duration {
 }
 
 /// This member's priority, and its record as a follower.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Candidacy {
     priority: u64,
     /// The first and the latest of the consecutive checks that have found this follower fit.
@@ -57,6 +57,10 @@ pub(super) struct Candidacy {
 }
 
 impl Candidacy {
+    pub(super) fn new(priority: u64) -> Self {
+        Self { priority, fit: None, linked: None, next_message: Instant(0) }
+    }
+
     pub(super) fn priority(&self) -> u64 {
         self.priority
     }
@@ -81,7 +85,8 @@ impl Candidacy {
 }
 
 impl Replica {
-    /// Sets this member's priority as a leader. The default is 0, which is the lowest.
+    /// Replaces [`super::Config::leader_priority`] while the member runs. A stopping member sets it to 0, so that the
+    /// leadership does not come back.
     pub fn set_leader_priority(&mut self, priority: u64) {
         self.candidacy.priority = priority;
     }

@@ -31,7 +31,7 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of unacknowledged chunks.
 const WINDOW_CHUNKS: u64 = 64;
 
-/// The default and the minimum for [`Replica::set_snapshot_window`].
+/// The minimum for [`super::Config::snapshot_window_bytes`].
 pub(super) const WINDOW_BYTES_MIN: u64 = 4 << 20;
 
 /// The reason for abandoning a snapshot that is no longer needed.
@@ -108,11 +108,6 @@ impl SnapshotReceiver {
 }
 
 impl Replica {
-    /// Sets the memory for the unacknowledged chunks of each snapshot transfer. One chunk may exceed it.
-    pub fn set_snapshot_window(&mut self, bytes: u64) {
-        self.snapshot_window_bytes = bytes.max(WINDOW_BYTES_MIN);
-    }
-
     /// Returns whether some chunks of an incoming snapshot have yet to be stored.
     pub(super) fn is_receiving_snapshot(&self) -> bool {
         self.receiver.as_ref().is_some_and(|receiver| !receiver.is_complete)
@@ -193,7 +188,7 @@ impl Replica {
                 reporter,
             });
         }
-        let window_bytes = self.snapshot_window_bytes;
+        let window_bytes = self.config.snapshot_window_bytes;
         let Some(receiver) = &mut self.receiver else { return };
         receiver.heard = self.now;
         if receiver.is_early(chunk.sequence) {
@@ -228,7 +223,7 @@ impl Replica {
         generation: Generation,
         out: &mut Vec<Output>,
     ) {
-        let window_bytes = self.snapshot_window_bytes;
+        let window_bytes = self.config.snapshot_window_bytes;
         let Some(receiver) = self.receiver.as_mut().filter(|receiver| receiver.id == snapshot) else { return };
         assert_eq!(sequence, receiver.stored, "chunk {sequence} was stored after {}", receiver.stored);
         let last = receiver.storing.take().expect("a stored chunk was being stored");

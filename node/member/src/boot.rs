@@ -45,7 +45,7 @@ use std::io;
 
 use quorate_core::entry::Recovered;
 use quorate_core::format::wal::Damage;
-use quorate_core::raft::eviction::EvictedPrefix;
+use quorate_core::raft::eviction::{EvictedPrefix, StoredLog};
 use quorate_core::replica::{self, Replica};
 use quorate_core::store::TooNew;
 use quorate_core::{BootId, Generation, Instant, LogIndex, NodeId, Revision};
@@ -131,8 +131,13 @@ pub struct StartOptions {
     pub begins_with_majority: bool,
     /// Whether the member forms a single-member cluster from the data on its disk. (etcd: --force-new-cluster)
     pub forces_new_cluster: bool,
+    /// Whether a forced start begins a new timeline in the archive, even if it changes nothing else.
+    pub leaves_timeline: bool,
     /// The settings of the log's segment files.
     pub wal: wal::Options,
+    /// The [memory limit](quorate_core::raft::eviction) of the log. The caller must carry out the driver's
+    /// [reads of the log](crate::driver::io::Effects::log_reads).
+    pub log_memory_bytes: u64,
     /// The applier's settings. `member` and `sessions_since` are taken from the log.
     pub applier: applier::Config,
     /// The consensus settings. The published member ID is taken from the log.
@@ -265,21 +270,8 @@ pub fn start<S: Storage>(
     options: StartOptions,
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
-    start_within(storage, options, u64::MAX, false, report)
-}
-
-/// Starts a member as [`start`] does, but with a [memory limit](quorate_core::raft::eviction) for its log. The caller must
-/// carry out the driver's [reads of the log](crate::driver::io::Effects::log_reads). With `leaves_timeline`, a forced
-/// start begins a new timeline in the archive even if it changes nothing else.
-pub fn start_within<S: Storage>(
-    storage: &mut S,
-    options: StartOptions,
-    log_memory_bytes: u64,
-    leaves_timeline: bool,
-    report: &mut dyn FnMut(StartEvent),
-) -> Result<Started<S::Disk, S::Backends>, BootError> {
     let has_asked = options.boot.active_configs.is_some();
-    recover(storage, options, log_memory_bytes, leaves_timeline, report).map_err(|error| match error {
+    recover(storage, options, report).map_err(|error| match error {
         error if error.may_be_restored() && !has_asked => BootError::AskOthers(Box::new(error)),
         error => error,
     })
@@ -287,12 +279,10 @@ pub fn start_within<S: Storage>(
 
 fn recover<S: Storage>(
     storage: &mut S,
-    options: StartOptions,
-    log_memory_bytes: u64,
-    leaves_timeline: bool,
+    mut options: StartOptions,
     report: &mut dyn FnMut(StartEvent),
 ) -> Result<Started<S::Disk, S::Backends>, BootError> {
-    let mut options = options;
+    let StartOptions { log_memory_bytes, leaves_timeline, .. } = options;
     if options.forces_new_cluster {
         // No other member can restore this member, so unusable data must stay in place.
         options.boot.active_configs = Some(vec![vec![options.boot.member]]);
@@ -381,14 +371,15 @@ fn recover<S: Storage>(
     let applier = applier.answering_only(config.boot_id);
     let view = &applier.published().view;
     let (leases, members) = (applier.leases(), applier.members());
-    let replica = Replica::with_prefix(config, prefix, recovered, applied, &leases, members, options.now).with_state(
+    let log = StoredLog { prefix, recovered };
+    let replica = Replica::new(config, log, applied, &leases, members, options.now).with_state(
         view.revision(),
         view.alarms().collect(),
         view.feature_level(),
     );
     let replica = if is_state_lost { replica.without_state() } else { replica };
     let replica = if options.begins_with_majority { replica.beginning_with_majority() } else { replica };
-    Ok(Started { wal, applier, replica: replica.with_early_election(), result })
+    Ok(Started { wal, applier, replica, result })
 }
 
 /// The error for entries that are `missing` between `log` and an applied state that ends at `applied`.

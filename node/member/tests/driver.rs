@@ -36,6 +36,9 @@ fn replica(recovery_state: RecoveryState) -> Replica {
         auto_compaction: None,
         publish: None,
         initial_members: vec![],
+        leader_priority: 0,
+        snapshot_window_bytes: 4 << 20,
+        elects_early: false,
     };
     let voters = (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect();
     let log = Recovered {

@@ -180,8 +180,6 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let config = restored.as_ref().unwrap_or(&config);
     let sizing = config.sizing(data_dir.log_options());
     let sizes = crate::config::sizes(sizing, quorate_system::memory::Memory::of_process());
-    started.replica.set_snapshot_window(sizes.snapshot_window_bytes);
-    started.replica.set_leader_priority(config.leader_priority);
     let (stage, following, etcd_outputs) = follow_etcd(config, &data_dir, &mut started)?;
     // From here on, use the IDs recorded in the log.
     let Identity { cluster, member: id, .. } = *started.replica.raft().identity();

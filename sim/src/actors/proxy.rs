@@ -73,14 +73,17 @@ impl ProxyProcess {
         let config =
             Config { namespace: Namespace::default(), fragment_bytes, unread_bytes_max: setup.unread_bytes_max };
         Self {
-            watches: Watches::new(config, Instant(now))
-                .within(setup.unread_bytes_max.saturating_add(setup.unread_bytes_max / 2)),
+            watches: Watches::new(
+                config,
+                setup.unread_bytes_max.saturating_add(setup.unread_bytes_max / 2),
+                Instant(now),
+            ),
             wake_at: Nanos::MAX,
             client_ids: BTreeMap::new(),
             clients: BTreeMap::new(),
             upstream_ids: BTreeMap::new(),
             upstreams: BTreeMap::new(),
-            cache: Cache::new(setup.is_ordered),
+            cache: Cache::new(setup.is_ordered, usize::MAX),
             calls: BTreeMap::new(),
         }
     }

@@ -89,7 +89,7 @@ impl Host<'_> {
             let machine = &self.env.machines[member];
             match Process::start_with(
                 &start,
-                Flags { memory: machine.memory, ..Flags::default() },
+                Flags { memory: machine.memory, leader_priority: machine.priority, ..Flags::default() },
                 (&machine.disk, &machine.backends),
                 &mut rng.clone(),
                 machine.following.as_ref(),
@@ -189,9 +189,8 @@ impl Host<'_> {
             applied,
             process.published().view.members(),
         ))?;
-        let mut process = self.env.with_archiver(now, member, process);
+        let process = self.env.with_archiver(now, member, process);
         let machine = &mut self.env.machines[member];
-        process.set_leader_priority(machine.priority);
         self.oracles.level.observe_start(id, machine.supported_level);
         let is_state_lost = process.is_state_lost();
         let log_start = process.replica().raft().log_start();

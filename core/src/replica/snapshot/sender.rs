@@ -202,7 +202,7 @@ impl Replica {
 
     /// Handles [`crate::replica::PeerMessage::SnapshotWindow`].
     pub(in crate::replica) fn on_snapshot_window(&mut self, from: NodeId, snapshot: SnapshotId, bytes: u64) {
-        let bytes = bytes.min(self.snapshot_window_bytes);
+        let bytes = bytes.min(self.config.snapshot_window_bytes);
         let Some(leading) = &mut self.leading else { return };
         if let Some(sender) = leading.senders.get_mut(&from).filter(|sender| sender.id == snapshot) {
             sender.window.offer = Some(bytes);

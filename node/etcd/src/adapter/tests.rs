@@ -48,6 +48,9 @@ fn empty_replica() -> Replica {
         auto_compaction: None,
         publish: None,
         initial_members: Vec::new(),
+        leader_priority: 0,
+        snapshot_window_bytes: 4 << 20,
+        elects_early: false,
     };
     let (cluster, member, recovery_state) = (ClusterId(1), NodeId(OWN), RecoveryState::Normal);
     let voters = [OWN, LEADER, CANDIDATE].map(|id| (NodeId(id), incarnation(cluster, NodeId(id)))).into();

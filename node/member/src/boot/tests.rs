@@ -349,6 +349,8 @@ mod prepared {
             is_excluded: false,
             begins_with_majority: false,
             forces_new_cluster,
+            leaves_timeline: false,
+            log_memory_bytes: u64::MAX,
             wal: OPTIONS,
             applier: applier::Config {
                 member: NodeId(1),
@@ -385,6 +387,9 @@ mod prepared {
                 lease_checkpoint: 300 * SECOND,
                 auto_compaction: None,
                 initial_members: vec![],
+                leader_priority: 0,
+                snapshot_window_bytes: 4 << 20,
+                elects_early: false,
                 publish: Some(member(1)),
             },
             now: quorate_core::Instant(0),
@@ -441,7 +446,8 @@ mod prepared {
         log.hard_state.commit = LogIndex(10);
         wal.append(&[Record::HardState(log.hard_state)]).unwrap();
 
-        let mut started = start_within(&mut prepared, start_options(false), 1_000, false, &mut drop).unwrap();
+        let mut started =
+            start(&mut prepared, StartOptions { log_memory_bytes: 1_000, ..start_options(false) }, &mut drop).unwrap();
         let raft = started.replica.raft();
         assert_eq!(Vec::from_iter(raft.entries_after(LogIndex(0)).map(|it| it.index.0)), [2, 3, 10]);
         assert_eq!((raft.term_at(LogIndex(5)), &raft.status().config), (Some(Term(1)), &voters(1..=2)));
@@ -450,7 +456,10 @@ mod prepared {
         assert!(entries == log.entries);
 
         let mut events = Vec::new();
-        start_within(&mut prepared, start_options(true), 1_000, false, &mut |event| events.push(event)).unwrap();
+        start(&mut prepared, StartOptions { log_memory_bytes: 1_000, ..start_options(true) }, &mut |event| {
+            events.push(event)
+        })
+        .unwrap();
         assert!(events.contains(&StartEvent::Forced([2, 3, 4].map(NodeId).into())), "{events:?}");
     }
 

@@ -57,6 +57,9 @@ impl Alone {
             lease_checkpoint: 300 * SECOND,
             auto_compaction: None,
             initial_members: if creates_record { vec![own.clone()] } else { vec![] },
+            leader_priority: 0,
+            snapshot_window_bytes: 4 << 20,
+            elects_early: false,
             publish: Some(Member { client_urls: vec!["http://m:2379".into()], ..own }),
         };
         let (incarnation, recovery_state) = (Incarnation(1), RecoveryState::Normal);

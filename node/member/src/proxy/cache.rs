@@ -153,17 +153,12 @@ pub fn revision_of_reply(reply: &[u8]) -> Option<i64> {
 }
 
 impl Cache {
-    /// An empty cache. If `is_ordered`, a serializable read never shows an older revision than an earlier reply of this
-    /// proxy. (etcd: `--experimental-serializable-ordering`)
+    /// An empty cache, whose replies stay within `bytes_max` if that is below the default. If `is_ordered`, a serializable
+    /// read never shows an older revision than an earlier reply of this proxy. (etcd:
+    /// `--experimental-serializable-ordering`)
     #[must_use]
-    pub fn new(is_ordered: bool) -> Self {
-        Self { is_ordered, ..Self::default() }
-    }
-
-    /// Keeps the cached replies within `bytes`, if that is below the default.
-    #[must_use]
-    pub fn within(self, bytes: usize) -> Self {
-        Self { bytes_max: Some(bytes.min(BYTES_MAX)), ..self }
+    pub fn new(is_ordered: bool, bytes_max: usize) -> Self {
+        Self { is_ordered, bytes_max: Some(bytes_max.min(BYTES_MAX)), ..Self::default() }
     }
 
     /// Begins a range for the caller with `token`.
@@ -189,7 +184,7 @@ impl Cache {
             if !read.request.serializable {
                 // A linearizable read goes back only if the cluster was restored from a backup.
                 let Self { unsettled_since, bytes_max, is_ordered, .. } = *self;
-                *self = Self { unsettled_since, bytes_max, ..Self::new(is_ordered) };
+                *self = Self { unsettled_since, bytes_max, is_ordered, ..Self::default() };
             } else if self.is_ordered {
                 read.request.serializable = false;
                 return Some(read);

@@ -178,9 +178,10 @@ pub struct Watches {
 }
 
 impl Watches {
-    /// A proxy without clients.
+    /// A proxy without clients. It lowers each client's limit to a sixteenth while all clients together have `unread_max`
+    /// bytes of unread replies.
     #[must_use]
-    pub fn new(config: Config, now: Instant) -> Self {
+    pub fn new(config: Config, unread_max: u64, now: Instant) -> Self {
         let mut timers = Timers::default();
         timers.set(Timer::LeaderMonitor, now);
         Self {
@@ -200,14 +201,8 @@ impl Watches {
             attached: 0,
             responses_saved: 0,
             unread: 0,
-            unread_max: u64::MAX,
+            unread_max,
         }
-    }
-
-    /// Lowers each client's limit to a sixteenth while all clients together have `bytes` of unread replies.
-    #[must_use]
-    pub fn within(self, bytes: u64) -> Self {
-        Self { unread_max: bytes, ..self }
     }
 
     /// Takes one input at time `now`, and appends the outputs to `out`.

@@ -59,16 +59,12 @@ pub(super) async fn recover(
         check_quorum_is_lost(config, data_dir, connector).await?;
     }
     let (boot, others) = configured(config, data_dir, connector).await?;
-    let wal = data_dir.log_options();
-    let sizes = sizes(config.sizing(wal), Memory::of_process());
-    let mut options = options(config, wal, &sizes, boot, is_excluded)?;
+    let sizes = sizes(config.sizing(data_dir.log_options()), Memory::of_process());
+    let mut options = options(config, data_dir, &sizes, boot, is_excluded)?;
     if is_excluded {
         data_dir.confirm_expendable()?;
     }
-    // A forced member may be a copy, so it gets a timeline of its own. A leftover flag must not cause another one.
-    let leaves_timeline = config.archive.is_some() && !data_dir.was_forced_here();
-    let start =
-        |options| boot::start_within(&mut &*data_dir, options, sizes.log_memory_bytes, leaves_timeline, &mut log);
+    let start = |options| boot::start(&mut &*data_dir, options, &mut log);
     let reason = match start(options.clone()) {
         Err(BootError::AskOthers(reason)) => *reason,
         result => return Ok((result.map_err(refusal)?, others)),
@@ -288,7 +284,7 @@ fn random() -> io::Result<u64> {
 
 fn options(
     config: &MemberConfig,
-    wal: wal::Options,
+    data_dir: &DataDir,
     sizes: &Sizes,
     boot: BootOptions,
     is_excluded: bool,
@@ -300,7 +296,10 @@ fn options(
         is_excluded,
         begins_with_majority: config.begins_with_majority,
         forces_new_cluster: config.forces_new_cluster,
-        wal,
+        // A forced member may be a copy, so it gets a timeline of its own. A leftover flag must not cause another one.
+        leaves_timeline: config.archive.is_some() && !data_dir.was_forced_here(),
+        wal: data_dir.log_options(),
+        log_memory_bytes: sizes.log_memory_bytes,
         now: Instant::default(),
     })
 }
@@ -352,5 +351,8 @@ fn replica_config(config: &MemberConfig, sizes: &Sizes, seed: u64, boot_id: u64)
             is_learner: false,
         }),
         initial_members: if config.state == ClusterState::New { initial_members(config) } else { vec![] },
+        leader_priority: config.leader_priority,
+        snapshot_window_bytes: sizes.snapshot_window_bytes,
+        elects_early: true,
     }
 }

@@ -83,7 +83,7 @@ impl Proxy {
         };
         // In addition to the budget, the cache may have this size, and watchers are paused early beyond it.
         let extra_bytes = options.budget_bytes / 2;
-        let cache = Cache::new(options.orders_serializable).within(usize::try_from(extra_bytes).unwrap_or(usize::MAX));
+        let cache = Cache::new(options.orders_serializable, usize::try_from(extra_bytes).unwrap_or(usize::MAX));
         Arc::new(Self {
             upstream,
             namespace,

@@ -37,6 +37,9 @@ pub(crate) fn config(member: u64) -> Config {
         auto_compaction: None,
         publish: None,
         initial_members: Vec::new(),
+        leader_priority: 0,
+        snapshot_window_bytes: 4 << 20,
+        elects_early: false,
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_core::entry::{Recovered, RecoveryState};
 use quorate_core::error::Error;
-use quorate_core::raft::eviction::EvictedPrefix;
+use quorate_core::raft::eviction::{EvictedPrefix, StoredLog};
 use quorate_core::raft::{Body, Raft};
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{Config, PeerMessage, Replica, SnapshotId};
@@ -68,9 +68,8 @@ struct Snapshot {
 
 fn boot(config: &Config, log: &Recovered, log_memory_bytes: u64, store: &Store, now: Instant) -> Replica {
     let (applied, view) = (store.applied().0.max(log.start_index), store.view());
-    let prefix = EvictedPrefix::new(log, log_memory_bytes);
-    let replica =
-        Replica::with_prefix(config.clone(), prefix, log.clone(), applied, &store.leases(), store.members(), now);
+    let log = StoredLog { prefix: EvictedPrefix::new(log, log_memory_bytes), recovered: log.clone() };
+    let replica = Replica::new(config.clone(), log, applied, &store.leases(), store.members(), now);
     replica.with_state(view.revision(), view.alarms().collect(), view.feature_level())
 }
 

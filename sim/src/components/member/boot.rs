@@ -113,6 +113,8 @@ impl Case {
             is_excluded: false,
             begins_with_majority: false,
             forces_new_cluster: false,
+            leaves_timeline: false,
+            log_memory_bytes: u64::MAX,
             wal: wal::Options { segment_bytes: 1_024 },
             applier: applier_config(rng),
             replica: replica::Config { publish: Some(record(0)), ..steps::config(SECOND, rng) },

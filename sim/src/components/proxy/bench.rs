@@ -80,7 +80,7 @@ impl Proxy {
     /// Creates a proxy with the streams of clients 1 and 2.
     pub(super) fn new() -> Self {
         let config = Config { namespace: Namespace::new("n/"), fragment_bytes: 16, unread_bytes_max: 1 << 20 };
-        let (watches, last) = (Watches::new(config, at(0)), UpstreamId(0));
+        let (watches, last) = (Watches::new(config, u64::MAX, at(0)), UpstreamId(0));
         let (now, polls, reading, monitor, outputs) = Default::default();
         let mut it = Self { watches, now, last, polls, reading, monitor, outputs };
         it.open(1).open(2);

@@ -110,12 +110,13 @@ impl Storage for SimStorage<'_> {
     }
 }
 
-/// Whether a member starts with `--force-new-cluster` and with `--archive`, and the memory that it finds.
+/// Whether a member starts with `--force-new-cluster` and with `--archive`, the memory that it finds, and its priority.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Flags {
     pub(crate) forces_new_cluster: bool,
     pub(crate) is_archived: bool,
     pub(crate) memory: Memory,
+    pub(crate) leader_priority: u64,
 }
 
 impl Process {
@@ -131,7 +132,7 @@ impl Process {
     /// `observe` receives the replica and its leases before the first step.
     pub(crate) fn start_with(
         start: &Start<'_>,
-        Flags { forces_new_cluster, is_archived, memory }: Flags,
+        Flags { forces_new_cluster, is_archived, memory, leader_priority }: Flags,
         (disk, backends): (&SimDisk, &SimBackends),
         rng: &mut Rng,
         following: Option<&following::Options>,
@@ -155,6 +156,8 @@ impl Process {
             is_excluded: start.is_excluded,
             begins_with_majority: start.begins_with_majority,
             forces_new_cluster,
+            leaves_timeline: is_archived,
+            log_memory_bytes: sizes.log_memory_bytes,
             wal: wal::Options { segment_bytes: u32::try_from(knobs.segment_bytes).expect("small segments") },
             applier: applier::Config {
                 member,
@@ -165,7 +168,7 @@ impl Process {
                 session_ttl: policies.session_ttl,
                 sessions_since: LogIndex(0),
             },
-            replica: replica_config(start, &sizes, rng),
+            replica: replica_config(start, &sizes, leader_priority, rng),
             now,
         };
         let boot_id = options.replica.boot_id;
@@ -176,8 +179,7 @@ impl Process {
                 load_error = Some(reason);
             }
         };
-        let Started { wal, mut applier, mut replica, result } =
-            boot::start_within(&mut storage, options, sizes.log_memory_bytes, is_archived, observe_start)?;
+        let Started { wal, mut applier, mut replica, result } = boot::start(&mut storage, options, observe_start)?;
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {
@@ -191,7 +193,6 @@ impl Process {
             wall_clock: WallClock::default(),
         };
         applier.resize(&sizes);
-        replica.set_snapshot_window(sizes.snapshot_window_bytes);
         let peers = Peers::new(replica.raft(), &applier.members(), start.voters.clone());
         let status = MemberStatus {
             raft: replica.status().clone(),
@@ -243,7 +244,7 @@ impl Process {
     }
 }
 
-fn replica_config(start: &Start<'_>, sizes: &Sizes, rng: &mut Rng) -> replica::Config {
+fn replica_config(start: &Start<'_>, sizes: &Sizes, leader_priority: u64, rng: &mut Rng) -> replica::Config {
     let Start { machine, member, knobs, policies, .. } = *start;
     let published = lifecycle::draw_own_record(machine, record(machine, member), rng);
     replica::Config {
@@ -267,6 +268,9 @@ fn replica_config(start: &Start<'_>, sizes: &Sizes, rng: &mut Rng) -> replica::C
         auto_compaction: policies.auto_compaction,
         publish: Some(published),
         initial_members: if start.joins { vec![] } else { (0..start.initial_members).map(initial_member).collect() },
+        leader_priority,
+        snapshot_window_bytes: sizes.snapshot_window_bytes,
+        elects_early: true,
     }
 }
 

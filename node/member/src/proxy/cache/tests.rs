@@ -102,7 +102,7 @@ fn a_read_that_may_precede_a_change_without_a_revision_is_not_cached() {
 
 #[test]
 fn ordered_reads_never_go_back() {
-    let mut cache = Cache::new(true);
+    let mut cache = Cache::new(true, usize::MAX);
     cache.fill(0, request("a", ""), 5);
     cache.fill(0, request("b", ""), 6);
     let again = cache.finish(cache.miss(0, request("a", "")), &reply(5));
@@ -129,7 +129,7 @@ fn there_is_a_limit() {
 
 #[test]
 fn a_late_reply_does_not_replace_a_newer_one_and_a_huge_reply_is_not_cached() {
-    let mut cache = Cache::new(false);
+    let mut cache = Cache::new(false, usize::MAX);
     let late = cache.miss(0, request("a", ""));
     cache.fill(0, request("a", ""), 9);
     assert!(cache.finish(late, &reply(8)).is_none());

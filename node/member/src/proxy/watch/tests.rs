@@ -53,7 +53,7 @@ impl Scenario {
     /// Clients 1 and 2 have streams with the same token, and client 3 has another one. Client 1 requires a leader.
     fn new() -> Self {
         let config = Config { namespace: Namespace::default(), fragment_bytes: 1 << 20, unread_bytes_max: 2_000 };
-        let (watches, upstreams) = (Watches::new(config, Instant(0)), BTreeMap::new());
+        let (watches, upstreams) = (Watches::new(config, u64::MAX, Instant(0)), BTreeMap::new());
         let mut it = Self { watches, now: Instant(0), upstreams, received: Vec::new(), unread: 0, has_leader: true };
         for (n, token) in [(1, "a"), (2, "a"), (3, "b")] {
             it.step(Input::Open { client: ClientId(n), token: Some(token.into()), requires_leader: n == 1 });

@@ -73,7 +73,7 @@ impl Drop for AbortOnDrop {
 impl WatchDriver {
     /// Creates a driver whose clients are paused early once they have `unread_bytes` of unread replies in total.
     pub(super) fn new(config: Config, unread_bytes: u64) -> Self {
-        let watches = Watches::new(config, Instant(0)).within(unread_bytes);
+        let watches = Watches::new(config, unread_bytes, Instant(0));
         let streams = Streams { watches, clients: BTreeMap::new(), upstreams: BTreeMap::new(), last_client: 0 };
         Self { streams: Mutex::new(streams), earlier_deadline: Notify::new() }
     }
