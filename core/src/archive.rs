@@ -39,7 +39,6 @@ impl Policy {
 
 /// A change to the [`State`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum Command {
     /// Records a member's flags, and adopts each setting on which the voters then agree.
     Declare(NodeId, Policy),
@@ -54,7 +53,6 @@ pub enum Command {
 
 /// The cluster's knowledge about its archive. A snapshot file does not contain it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub struct State {
     /// The ID of the cluster's timeline.
     pub timeline: Option<u64>,

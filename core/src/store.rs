@@ -81,7 +81,7 @@ use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Ter
 
 pub use export::ChangeWindow;
 pub use export::{Change, ChangeSize};
-pub use import::{History, Import, ImportError, Imported, import, import_member, import_with_digest, import_with_v2};
+pub use import::{History, Import, ImportError, Imported, import};
 pub use prefix_quota::{GroupSize, Growth};
 pub use tombstones::Tombstones;
 pub use value_parts::ValueParts;

@@ -9,7 +9,7 @@ use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::{AlarmKind, KeyRange, KeyValue, Lease, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{
-    AuthState, Change, History, Import, ImportError, Imported, LeaseRecord, Store, User, import, import_member,
+    AuthState, Change, History, Import, ImportError, Imported, LeaseRecord, Store, User, import,
 };
 use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
@@ -52,7 +52,7 @@ fn plan(leases: Vec<LeaseRecord>, floor: i64) -> Import {
 /// Imports `history`, and checks that the rows ascend and load as a store.
 fn imported(history: &Changes, plan: &Import) -> Result<(Imported, Store, MemRows), ImportError> {
     let (mut rows, mut last) = (MemRows::default(), Vec::new());
-    let done = import(history, plan, &mut |key, value| {
+    let done = import(history, plan, None, &quorate_core::v2::State::default(), &mut |key, value| {
         assert!(*last < *key, "{key:?} after {last:?}");
         last = key.to_vec();
         rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
@@ -168,7 +168,7 @@ proptest! {
         let (alarms, auth) = (view.alarms().collect(), view.auth().state());
         let plan = Import { alarms, auth, index, term, ..plan(view.all_leases(), view.compacted().0) };
         let mut other_rows = MemRows::default();
-        let done = import_member(&exported(&store, &rows), &plan, &store.members(), &mut |key, value| {
+        let done = import(&exported(&store, &rows), &plan, Some(&store.members()), &quorate_core::v2::State::default(), &mut |key, value| {
             other_rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
             Ok::<_, ImportError>(())
         });
@@ -337,10 +337,16 @@ fn roles_with_an_overlong_name_or_without_an_auth_revision_are_refused() {
 fn removed_members_stay_removed_after_an_import() {
     let members = quorate_core::store::Members::new([], [NodeId(7)]);
     let mut rows = MemRows::default();
-    let done = import_member(&Changes(Vec::new()), &plan(Vec::new(), -1), &members, &mut |key, value| {
-        rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
-        Ok::<_, ImportError>(())
-    });
+    let done = import(
+        &Changes(Vec::new()),
+        &plan(Vec::new(), -1),
+        Some(&members),
+        &quorate_core::v2::State::default(),
+        &mut |key, value| {
+            rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
+            Ok::<_, ImportError>(())
+        },
+    );
     done.unwrap();
     assert!(Store::load(NodeId(1), &rows).unwrap().members().is_removed(NodeId(7)));
 }

@@ -20,12 +20,18 @@ pub fn snapshot(bytes: &[u8]) {
 fn restored(file: Bytes) -> Result<(Store, MemRows), SnapshotError> {
     let file = EtcdFile::open(file)?;
     let (mut rows, mut last) = (MemRows::default(), Vec::new());
-    import(&file, &file.import(LogIndex(1), Term(1))?, &mut |key, value| {
-        assert!(*last < *key, "row {key:?} after {last:?}");
-        last = key.to_vec();
-        rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
-        Ok(())
-    })?;
+    import(
+        &file,
+        &file.import(LogIndex(1), Term(1))?,
+        None,
+        &quorate_core::v2::State::default(),
+        &mut |key, value| {
+            assert!(*last < *key, "row {key:?} after {last:?}");
+            last = key.to_vec();
+            rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
+            Ok(())
+        },
+    )?;
     let store = Store::load(NodeId(1), &rows).unwrap_or_else(|error| panic!("imported, but {error}"));
     Ok((store, rows))
 }

@@ -85,10 +85,16 @@ impl Golden {
         self.ok(format!("archive export archive out.db {flag}").trim_end());
         let file = EtcdFile::open(DiskFile::open_checked(&self.path("out.db")).unwrap()).unwrap();
         let mut rows = MemRows::default();
-        import(&file, &file.import(LogIndex(1), Term(1)).unwrap(), &mut |key, value| {
-            rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
-            Ok(())
-        })
+        import(
+            &file,
+            &file.import(LogIndex(1), Term(1)).unwrap(),
+            None,
+            &quorate_core::v2::State::default(),
+            &mut |key, value| {
+                rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
+                Ok(())
+            },
+        )
         .unwrap();
         let all = RangeRequest::new(KeyRange::From(Blob::copy(b"\0")));
         let found = Store::load_offline(&rows).unwrap().view().range(&rows, &all).unwrap();

@@ -223,7 +223,6 @@ pub struct MembersReport {
 
 /// A follower's answer to a snapshot chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ChunkAck {
     /// The chunk with this sequence number is stored.
     Stored(u64),

@@ -33,7 +33,6 @@ pub struct PollMessage {
 
 /// The content of a [`PollMessage`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum PollBody {
     /// Asks the leader. It may answer with an ordinary read index instead.
     WantClaim,

@@ -18,7 +18,6 @@ use crate::{Instant, NodeId};
 
 /// A message about priorities.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum PriorityMessage {
     /// Tells the leader that the sender is fit to lead.
     Volunteer(Volunteer),

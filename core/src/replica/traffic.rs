@@ -8,7 +8,6 @@ use crate::raft::Body;
 
 /// The append messages that this process has sent and received, and the answers to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Traffic {
     /// The appends that this member sent as the leader.
     pub sent: u64,

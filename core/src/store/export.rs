@@ -31,7 +31,6 @@ pub struct Change {
 
 /// The properties of a [`Change`] that are known without reading its rows. They bound the size of its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ChangeSize {
     /// The size of the key in bytes.
     pub key_bytes: usize,

@@ -17,7 +17,6 @@ use crate::format::codec;
 
 /// The hash of a state. It converts to and from the number that members store and compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StateHash {
     /// The state is empty, or all of it comes from the etcd cluster that is being migrated.
     NotStarted,

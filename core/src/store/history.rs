@@ -50,31 +50,18 @@ impl View {
         bytes_max: u64,
         previous: bool,
     ) -> Result<(Vec<RevisionEvents>, Revision), Error> {
-        self.history_of(rows, (from, through), bytes_max, previous, &|_| true)
+        self.history_within(rows, (from, through), (bytes_max, u64::MAX), previous, &|_| true)
     }
 
-    /// Covers the same revisions as [`View::history`], but omits the events whose keys are not wanted, without reading
-    /// their values.
+    /// Reads events as [`View::history`] does, but omits those whose keys are not wanted, without reading their values.
+    /// It stops before a revision that exceeds `revision_bytes_max`, even if that is the first revision.
     ///
     /// # Errors
     /// See [`View::history`].
     ///
     /// # Panics
     /// See [`View::history`].
-    pub fn history_of(
-        &self,
-        rows: &dyn Rows,
-        revisions: (Revision, Revision),
-        bytes_max: u64,
-        previous: bool,
-        is_wanted: &dyn Fn(&Blob) -> bool,
-    ) -> Result<(Vec<RevisionEvents>, Revision), Error> {
-        self.history_within(rows, revisions, (bytes_max, u64::MAX), previous, is_wanted)
-    }
-
-    /// Reads events as [`View::history_of`] does, but stops before a revision that exceeds `revision_bytes_max`, even if
-    /// that is the first revision.
-    pub(crate) fn history_within(
+    pub fn history_within(
         &self,
         rows: &dyn Rows,
         (from, through): (Revision, Revision),

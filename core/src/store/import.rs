@@ -89,6 +89,8 @@ pub struct Imported {
     pub keys: u64,
     /// The initial state hash. It is the same for every import of the same state.
     pub hash: u64,
+    /// A digest of the state, which does not depend on the members.
+    pub digest: u64,
     /// The number of keys whose lease does not exist. They are imported without a lease.
     pub detached: usize,
 }
@@ -104,59 +106,19 @@ type WriteRow<'a, E> = dyn FnMut(&[u8], &[u8]) -> Result<(), E> + 'a;
 /// Builds the store that `history` and `import` describe, and passes each of its rows to `write` in ascending key
 /// order.
 ///
+/// The store also gets the data of the v2 API in `v2`. Pass `members` for a member that migrates from etcd and continues
+/// the log of that cluster. Its state hash then starts at 0, because the members may start from different entries of
+/// etcd's log, and their hashes must still agree. See [`Provenance::Converted`](crate::operation::Provenance::Converted).
+///
 /// # Errors
 /// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
 pub fn import<H: History>(
     history: &H,
     import: &Import,
-    write: &mut WriteRow<'_, H::Error>,
-) -> Result<Imported, H::Error> {
-    import_with_v2(history, import, None, &v2::State::default(), write)
-}
-
-/// Builds the store for a member that migrates from etcd and continues the log of the existing cluster of `members`.
-/// Passes each row to `write` in ascending key order.
-///
-/// Unlike with [`import`], the state hash starts at 0. The members may start from different entries of etcd's log, and
-/// their hashes must still agree. See [`Provenance::Converted`](crate::operation::Provenance::Converted).
-///
-/// # Errors
-/// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
-pub fn import_member<H: History>(
-    history: &H,
-    import: &Import,
-    members: &Members,
-    write: &mut WriteRow<'_, H::Error>,
-) -> Result<Imported, H::Error> {
-    import_with_v2(history, import, Some(members), &v2::State::default(), write)
-}
-
-/// Does the work of [`import_member`] if there are `members`, and otherwise that of [`import`]. The store also gets the
-/// data of the v2 API in `v2`.
-///
-/// # Errors
-/// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
-pub fn import_with_v2<H: History>(
-    history: &H,
-    import: &Import,
     members: Option<&Members>,
     v2: &v2::State,
     write: &mut WriteRow<'_, H::Error>,
 ) -> Result<Imported, H::Error> {
-    import_with_digest(history, import, members, v2, write).map(|(imported, _)| imported)
-}
-
-/// Does the work of [`import_with_v2`], and also returns a digest of the state that does not depend on `members`.
-///
-/// # Errors
-/// Any error from `history` or `write`, or [`ImportError`] if the input is inconsistent.
-pub fn import_with_digest<H: History>(
-    history: &H,
-    import: &Import,
-    members: Option<&Members>,
-    v2: &v2::State,
-    write: &mut WriteRow<'_, H::Error>,
-) -> Result<(Imported, u64), H::Error> {
     let indexed = IndexedHistory::new(history, import)?;
     let mut hashed = import.clone();
     if members.is_some() {
@@ -224,7 +186,7 @@ pub fn import_with_digest<H: History>(
     }
     kept.write(write).unwrap_or_else(|| records(history, RecordBuilder::new(&indexed, import), write))?;
     values(history, store, write)?;
-    Ok((Imported { revision: *revision, floor: *floor, keys: totals.keys, hash, detached: detached.len() }, digest))
+    Ok(Imported { revision: *revision, floor: *floor, keys: totals.keys, hash, digest, detached: detached.len() })
 }
 
 /// The rows of all records, each after the lengths of its key and value. `None` if they are not kept.

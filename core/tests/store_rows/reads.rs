@@ -119,7 +119,9 @@ fn catch_up_reads_only_the_watched_values() {
     let member = scattered(100);
     let (view, rows) = (member.store.view(), Counted::new(&member.rows));
     let (all, last) = view.history(&member.rows, Revision(1), view.revision(), u64::MAX, false).unwrap();
-    let found = view.history_of(&rows, (Revision(1), last), u64::MAX, false, &|key| *key == all[7].events[0].kv.key);
+    let found = view.history_within(&rows, (Revision(1), last), (u64::MAX, u64::MAX), false, &|key| {
+        *key == all[7].events[0].kv.key
+    });
     assert_eq!(found, Ok((all[7..8].to_vec(), last)));
     assert_eq!(rows.gets.get(), 1);
 }

@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::entry::{HardState, Identity, RESTORED_LOG_START, Recovered, RecoveryState};
 use quorate_core::request::Member;
-use quorate_core::store::{Change, History, Import, import_with_digest};
+use quorate_core::store::{Change, History, Import, import};
 use quorate_core::{Blob, Generation, Incarnation, LogIndex, NodeId, Revision, Term, Ttl};
 use quorate_etcd::etcd_dir::{
     self, Conversion, DatabaseInfo, LogError, LogReader, Replay, SnapshotContents, Unsupported, V2Store, WrittenLog,
@@ -359,13 +359,13 @@ impl Paths {
             let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(generation)?;
             filling.compress()?;
             let history = Counted { database, changes };
-            let (imported, digest) = import_with_digest(&history, &plan, Some(&members), &v2, &mut |key, value| {
+            let imported = import(&history, &plan, Some(&members), &v2, &mut |key, value| {
                 filling.row(key, value).map_err(|error| SnapshotError::Write(error.to_string()))
             })?;
             filling.finish()?;
             require_room(room.shortage_for_written(&data_dir.kv()))?;
             info!(revision = imported.revision.0, keys = imported.keys, "finished importing etcd's database");
-            Ok::<_, Reason>(digest)
+            Ok::<_, Reason>(imported.digest)
         };
         if is_restored {
             let digest = fill(RESTORED_LOG_START, UNNAMED)?;

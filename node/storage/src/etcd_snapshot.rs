@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use quorate_core::replica::{SnapshotChunk, SnapshotId};
-use quorate_core::store::import_member;
+use quorate_core::store::import;
 use quorate_core::{Blob, ClusterId, LogIndex, Term};
 use quorate_etcd::etcd_dir::{ReceivedError, Unsupported, incarnation, received_members};
 use quorate_etcd::peer::{Message, Snapshot, SnapshotMetadata};
@@ -85,7 +85,7 @@ pub fn convert<E>(
     };
     let (mut rows, mut bytes, mut stopped) = (Vec::new(), 0, None);
     let plan = database.import_member(index, index_term)?;
-    let imported = import_member(&database, &plan, &members, &mut |key, value| {
+    let imported = import(&database, &plan, Some(&members), &quorate_core::v2::State::default(), &mut |key, value| {
         if bytes >= CHUNK_BYTES {
             bytes = 0;
             send_rows(std::mem::take(&mut rows), false).map_err(|error| {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_core::entry::RESTORED_LOG_START;
-use quorate_core::store::{Imported, import_with_v2};
+use quorate_core::store::{Imported, import};
 use quorate_etcd::config_error::ConfigError;
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
@@ -244,7 +244,7 @@ fn make(
         filling.compress()?;
     }
     let (mut written, mut next_report) = (0, 0);
-    let imported = import_with_v2(file, &plan, None, &file.v2()?, &mut |key, value| {
+    let imported = import(file, &plan, None, &file.v2()?, &mut |key, value| {
         written += (key.len() + value.len()) as u64;
         if written >= next_report {
             next_report = written + file.bytes() / PROGRESS_STEPS;

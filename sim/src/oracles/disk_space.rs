@@ -22,7 +22,7 @@ use quorate_core::raft::Role;
 use quorate_core::replica::space::State;
 use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_core::rows::{DiskUsage, MemRows, RowWrite};
-use quorate_core::store::{Store, View, import_with_v2};
+use quorate_core::store::{Store, View, import};
 use quorate_core::{Blob, Instant};
 use quorate_etcd::snapshot::{CHECKSUM_BYTES, Checksum, EtcdFile};
 use quorate_member::applier::Published;
@@ -270,7 +270,7 @@ fn compare_restored(state: &Published<SimSnapshot>, mut file: Bytes) -> Result<(
     checksum.update(&file);
     let (file, mut rows, mut writes) = (EtcdFile::open(file)?, MemRows::default(), Vec::new());
     let plan = file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)?;
-    import_with_v2(&file, &plan, None, &file.v2()?, &mut |key, value| {
+    import(&file, &plan, None, &file.v2()?, &mut |key, value| {
         writes.push(RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) });
         Ok(())
     })?;

@@ -6,7 +6,6 @@ use crate::{Instant, NodeId};
 
 /// Why a leader gives up its leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum HandoverReason {
     /// A quorum of other voters has synced entries that the leader has not.
     SlowLog,
@@ -65,7 +64,6 @@ impl fmt::Display for HandoverReason {
 
 /// An attempt of a leader to transfer its leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Handover {
     /// When the attempt began.
     pub at: Instant,

@@ -43,7 +43,7 @@ impl Access {
         let (index, term) = (LogIndex(1), Term(1));
         let plan = Import { leases: Vec::new(), alarms, auth, floor: Revision(-1), bump: 0, index, term };
         let mut rows = MemRows::default();
-        let imported = import(&NoKeys, &plan, &mut |key, value| {
+        let imported = import(&NoKeys, &plan, None, &quorate_core::v2::State::default(), &mut |key, value| {
             rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
             Ok(())
         });

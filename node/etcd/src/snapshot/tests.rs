@@ -11,7 +11,7 @@ use quorate_core::operation::Proposal;
 use quorate_core::quota::{self, Rule, Scope};
 use quorate_core::request::{Alarm, AlarmKind, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
-use quorate_core::store::{Imported, Members, Store, import, import_member};
+use quorate_core::store::{Imported, Members, Store, import};
 use quorate_core::{Blob, BootId, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 use sha2::{Digest as _, Sha256};
 
@@ -70,10 +70,16 @@ impl Member {
 pub(super) fn restored(file: &Bytes) -> Result<(Imported, Member), SnapshotError> {
     let file = EtcdFile::open(file.clone())?;
     let mut rows = MemRows::default();
-    let done = import(&file, &file.import(LogIndex(1), Term(1))?, &mut |key, value| {
-        rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
-        Ok(())
-    })?;
+    let done = import(
+        &file,
+        &file.import(LogIndex(1), Term(1))?,
+        None,
+        &quorate_core::v2::State::default(),
+        &mut |key, value| {
+            rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
+            Ok(())
+        },
+    )?;
     let store = Store::load(NodeId(1), &rows).unwrap();
     store.check_deep(&rows);
     Ok((done, Member { store, rows }))
@@ -232,7 +238,7 @@ fn members_with_different_hashes_of_a_password_agree_after_a_conversion() {
     let [first, second] = ["$2a$10$first", "$2a$10$second"].map(|hash| {
         let (file, mut rows) = (database(&[], hash), MemRows::default());
         let plan = file.import_member(LogIndex(1), Term(1)).unwrap();
-        import_member(&file, &plan, &Members::default(), &mut |key, value| {
+        import(&file, &plan, Some(&Members::default()), &quorate_core::v2::State::default(), &mut |key, value| {
             rows.write(&[RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) }]);
             Ok(())
         })

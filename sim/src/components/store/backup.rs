@@ -108,7 +108,7 @@ pub(super) fn import<H: History>(
         writes.push(RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) });
         Ok(())
     };
-    let summary = match store::import_with_v2(history, plan, members, v2, &mut write) {
+    let summary = match store::import(history, plan, members, v2, &mut write) {
         Ok(summary) => summary,
         Err(refusal) => return Ok(Err(refusal)),
     };

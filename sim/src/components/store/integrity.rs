@@ -236,7 +236,11 @@ fn check_imports(member: &mut Standalone, rng: &mut Rng) -> Outcome {
         let full = ImportError("the disk is full".into());
         let mut once = Some(full.clone());
         let mut write = |key: &[u8], _: &[u8]| once.take_if(|_| key[0] == kind).map_or(Ok(()), Err);
-        same!("a restore with one failed write", store::import(&backup, &backup.plan, &mut write), Err(full));
+        same!(
+            "a restore with one failed write",
+            store::import(&backup, &backup.plan, None, &v2::State::default(), &mut write),
+            Err(full)
+        );
     }
     // A backup from etcd may have the empty change that marks a bumped revision, and two permissions for one range.
     let mark = Revision(view.revision().0 + 1 + rng.below(100).cast_signed());

@@ -250,7 +250,9 @@ impl<'a> Client<'a> {
             return self.step(Input::Wake);
         };
         let (view, keys) = (self.member.store.view(), self.hub.history_keys());
-        match view.history_of(&self.member.rows, (from, through), bytes_max, previous, &|key| keys.contains(key)) {
+        match view.history_within(&self.member.rows, (from, through), (bytes_max, u64::MAX), previous, &|key| {
+            keys.contains(key)
+        }) {
             Ok((events, through)) => self.step(Input::History { job, through, events }),
             Err(_) => self.step(Input::HistoryCompacted { job, compacted: view.compacted() }),
         }

@@ -8,7 +8,7 @@ use quorate_core::parallel::Sequential;
 use quorate_core::request::{KeyRange, RangeRequest, RangeResult};
 use quorate_core::rng::Rng;
 use quorate_core::rows::{MemRows, RowWrite, Rows};
-use quorate_core::store::{Import, Store, View, import_with_v2};
+use quorate_core::store::{self, Import, Store, View};
 use quorate_core::{Blob, Revision};
 use quorate_etcd::snapshot::stream::SnapshotStream;
 use quorate_etcd::snapshot::{CHECKSUM_BYTES, EtcdFile};
@@ -69,7 +69,7 @@ pub(crate) fn import(file: Bytes, bump: u64) -> Outcome<MemRows> {
     let (file, mut rows) = (EtcdFile::open(file)?, MemRows::default());
     let plan = Import { bump, ..file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)? };
     let mut writes = Vec::new();
-    let imported = import_with_v2(&file, &plan, None, &file.v2()?, &mut |key, value| {
+    let imported = store::import(&file, &plan, None, &file.v2()?, &mut |key, value| {
         writes.push(RowWrite { key: Blob::copy(key), value: Some(Blob::copy(value)) });
         Ok(())
     })?;
