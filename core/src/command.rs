@@ -12,7 +12,7 @@ use crate::request::{
     Alarm, DeleteRangeRequest, DeleteRangeResult, Lease, Member, MemberChange, PutRequest, PutResult, TxnRequest,
     TxnResult,
 };
-use crate::{BootId, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Revision, Ttl};
+use crate::{BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Ttl};
 
 /// The unique ID of a proposal. The store applies each origin at most once, even if it is committed several times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]

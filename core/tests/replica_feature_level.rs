@@ -2,9 +2,8 @@
 
 use quorate_core::command::Command;
 use quorate_core::error::Error;
-use quorate_core::format::codec;
+use quorate_core::replica::Config;
 use quorate_core::replica::io::Request;
-use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::{Member as Info, MemberChange};
 use quorate_core::{FeatureLevel, Incarnation, NodeId};
 

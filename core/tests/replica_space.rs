@@ -3,6 +3,7 @@
 use quorate_core::NodeId;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
+use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::request::{

@@ -70,7 +70,7 @@ pub(crate) fn describe(bytes: &Bytes) -> String {
 mod tests {
     use quorate_core::entry::{Configuration, Entry, Payload};
     use quorate_core::replica::{LeaderRequest, SnapshotId};
-    use quorate_core::{FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Term};
+    use quorate_core::{BootId, FeatureLevel, Incarnation, LeaseId, LogIndex, NodeId, Term};
 
     use super::*;
 

@@ -19,7 +19,7 @@ use quorate_core::format::codec;
 use quorate_core::operation::Proposal;
 use quorate_core::request::PutRequest;
 use quorate_core::rng::Rng;
-use quorate_core::{Blob, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
+use quorate_core::{Blob, BootId, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
 use quorate_member::{boot, wal};
 
 use super::late_frames::LateFrames;

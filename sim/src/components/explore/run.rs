@@ -13,7 +13,7 @@ use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::request::{Lease, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_core::rows::MemRows;
-use quorate_core::{Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Ttl};
+use quorate_core::{BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Ttl};
 
 use super::clients::{Clients, put};
 use super::scenario::{ANY, Fate, Kind, Route, Scenario, Simple, Step, Verb};
@@ -304,7 +304,7 @@ impl<'a> Run<'a> {
     /// Starts a process on the disk of `earlier`, or on an empty disk. The messages in flight still arrive.
     fn start(&mut self, at: usize, earlier: Option<&Member>) {
         let (mut config, random) = (config(at as u64), Incarnation(self.ids.next_u64() >> 1));
-        (config.boot_id, config.initial_members) = (random, (1..=self.voters as u64).map(record).collect());
+        (config.boot_id, config.initial_members) = (BootId(random.0), (1..=self.voters as u64).map(record).collect());
         (config.raft.heartbeat, config.raft.append_bytes_max, config.raft.catchup_entries) = (SECOND / 4, 1, 1);
         if earlier.is_some() {
             config.raft.inflight_bytes_max = 1; // A few unapplied entries are then a backlog.

@@ -2,8 +2,8 @@
 
 use quorate_core::NodeId;
 use quorate_core::raft::succession::Streams;
-use quorate_core::replica::HandoverReason;
 use quorate_core::replica::io::{Input, Output};
+use quorate_core::replica::{HandoverReason, PeerMessage};
 use quorate_core::rng::Rng;
 
 use super::steps::{ONE, THREE, TWO, put};

@@ -7,7 +7,7 @@ use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::rest::{Leftovers, Rest as _};
 use quorate_core::rng::Rng;
-use quorate_core::{Incarnation, LeaseId, LogIndex, NodeId, Term};
+use quorate_core::{BootId, Incarnation, LeaseId, LogIndex, NodeId, Term};
 
 use super::steps::{ONE, SHORT_LOG, THREE, TWO, put};
 use crate::components::Outcome;
@@ -143,6 +143,6 @@ fn detours(cluster: &Cluster, to: NodeId) -> usize {
         let body = Body::Heartbeat { round: leader.raft().next_heartbeat_round() - back, commit: LogIndex(0) };
         PeerMessage::Raft(Message { term: Term(0), incarnation, is_normal: true, body })
     };
-    let reply = PeerMessage::ReadIndexReply { read: 1, boot_id: incarnation, index: None };
+    let reply = PeerMessage::ReadIndexReply { read: 1, boot_id: BootId(1), index: None };
     [reply, heartbeat(1), heartbeat(2)].iter().filter(|it| leader.takes_bulk_stream(to, it)).count()
 }

@@ -4,6 +4,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
+use quorate_core::BootId;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, Permission};
 use quorate_core::command::Origin;
 use quorate_core::request::{
