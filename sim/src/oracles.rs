@@ -46,6 +46,7 @@ pub(crate) mod quorum_budget;
 pub mod reads;
 pub mod reference;
 pub mod reload;
+mod repeated_snapshots;
 pub mod replication;
 mod requests;
 pub(crate) mod rest;

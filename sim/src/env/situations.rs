@@ -137,11 +137,6 @@ impl Situations {
         self.is_reached[situation as usize] |= condition;
     }
 
-    /// Whether `situation` has been noted.
-    pub(crate) fn has(&self, situation: Situation) -> bool {
-        self.is_reached[situation as usize]
-    }
-
     /// Records that a fault can have `effect` until the time `until`.
     pub(crate) fn expect(&mut self, effect: Situation, until: Nanos) {
         self.expected_until[effect as usize] = self.expected_until[effect as usize].max(until);

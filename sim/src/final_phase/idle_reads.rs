@@ -112,7 +112,9 @@ impl IdleReads {
         let Step::Reading(member, since) = self.step else { return Ok(()) };
         // With two voters, the leader steps down if it has not heard from the other voter for an election timeout. That
         // may happen just now, so the time without a leader does not count. Dialling has its own limits, in `member/links`.
-        let is_connected = env.leader().is_some_and(|leader| env.has_dialled(member, leader));
+        // Frames that a fault has delayed are still a part of it. An old report of a shortage makes the leader withhold entries.
+        let is_connected =
+            env.leader().is_some_and(|leader| env.has_dialled(member, leader) && env.are_linked(now, member, leader));
         if !is_connected && !probe.is_late(now) {
             self.step = Step::Reading(member, now);
         } else if now > since + idle_read_time_max(env) {

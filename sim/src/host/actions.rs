@@ -226,6 +226,7 @@ impl Host<'_> {
                 self.env.totals.snapshot_installs += 1;
                 self.oracles.deep_checks.observe_restore(member);
                 self.oracles.audit.observe_restore(member);
+                self.oracles.repeated_snapshots.observe_restore(member, index);
                 self.final_phase.drills.observe_restore(member, index);
                 self.env.machines[member].id.inspect(|id| self.oracles.restarts.observe_restore(now, *id));
                 if let Some(process) = &self.env.machines[member].process {
@@ -247,6 +248,9 @@ impl Host<'_> {
                 let has_load = matches!(self.env.stage, RunStage::Faults | RunStage::Healing);
                 let is_disturbed_since = |since| has_load || self.env.disturbances.has_fault_since(since);
                 self.oracles.catch_ups.observe_chunk(now, member, sequence, is_disturbed_since);
+                let verdict =
+                    self.oracles.repeated_snapshots.check_chunk(self.env, &self.oracles.consensus, member, sequence);
+                self.oracles.suspicions.tolerate(verdict)?;
                 self.final_phase.drills.observe_chunk(member, sequence);
                 self.final_phase.idle_reads.observe_catch_up(&self.final_phase.probe, now);
                 self.nemesis.transitions.observe_chunk(self.env, now, member);

@@ -22,6 +22,7 @@ use super::lost_state::StatelessLeader;
 use super::membership::Membership;
 use super::reads::Reads;
 use super::reference::Reference;
+use super::repeated_snapshots::RepeatedSnapshots;
 use super::replication::Replication;
 use super::rest::Rest;
 use super::restart::Restarts;
@@ -63,6 +64,7 @@ pub(crate) struct Oracles {
     /// `None` if the run does not use the reference model.
     pub(crate) reference: Option<Reference>,
     pub(crate) replication: Replication,
+    pub(crate) repeated_snapshots: RepeatedSnapshots,
     pub(crate) rest: Rest,
     pub(crate) restarts: Restarts,
     pub(crate) rules: Rules,
@@ -97,6 +99,7 @@ impl Oracles {
             reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
             reference: policies.uses_reference.then(|| Reference::new(policies.auto_compaction, policies.auth)),
             replication: Replication::new(knobs.heartbeat),
+            repeated_snapshots: RepeatedSnapshots::default(),
             rest: Rest::default(),
             restarts: Restarts::default(),
             rules: Rules::default(),

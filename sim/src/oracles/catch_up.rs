@@ -14,6 +14,7 @@ const PERIOD: Nanos = 250 * MILLI;
 
 /// Only this many snapshots of a member count after the faults and the load, so that endless transfers are not progress. A fault
 /// may have outdated the first, the second may rebuild the member, and a new leader may interrupt the third. The fourth must succeed.
+/// `repeated_snapshots.rs` counts the snapshots under load.
 const SNAPSHOTS_MAX: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default)]

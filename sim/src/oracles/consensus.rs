@@ -19,6 +19,7 @@ use quorate_core::raft::{MatchIndex, Raft, Role, Status};
 use quorate_core::store::io::Applied;
 use quorate_core::{LogIndex, NodeId, Term};
 
+use super::rules::size;
 use super::sequence::Sequence;
 use super::{Oracle, Verdict};
 use crate::devices::disk::DurableLog;
@@ -55,6 +56,8 @@ struct Committed {
     member: usize,
     /// The term of that member at that time. The entry was committed in this term or an earlier one.
     known_in: Term,
+    /// The size of this entry and of all earlier ones.
+    total_bytes: u64,
 }
 
 impl Default for Consensus {
@@ -122,6 +125,12 @@ impl Consensus {
         self.next.insert(member, applied.next());
     }
 
+    /// Returns the size of the committed entries `after + 1 ..= through`, unless the oracle has forgotten them.
+    pub(crate) fn bytes_between(&self, after: LogIndex, through: LogIndex) -> Option<u64> {
+        let total = |index: LogIndex| Some(self.committed.get(index.0)?.total_bytes);
+        Some(total(through)?.saturating_sub(total(after)?))
+    }
+
     /// The state hash after this index, if any member had a state there.
     #[must_use]
     pub fn state_hash_at(&self, index: LogIndex) -> Option<u64> {
@@ -157,7 +166,8 @@ impl Consensus {
                     }
                 }
                 None if entry.index.0 == self.committed.next() => {
-                    self.committed.push(Committed { term: entry.term, digest, member, known_in: term });
+                    let total_bytes = self.committed.last().map_or(0, |last| last.total_bytes) + size(entry);
+                    self.committed.push(Committed { term: entry.term, digest, member, known_in: term, total_bytes });
                 }
                 None if self.committed.is_pruned(entry.index.0) => {
                     let text = format!(

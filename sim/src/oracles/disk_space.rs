@@ -34,7 +34,6 @@ use crate::devices::time::{Nanos, SECOND};
 use crate::devices::volume::MIB;
 use crate::env::Env;
 use crate::env::member::Process;
-use crate::env::situations::Situation;
 
 /// The margin that the manual gives for a large file system.
 const MARGIN_BYTES: u64 = 128 * MIB;
@@ -180,12 +179,13 @@ impl DiskSpace {
         Err(Oracle::Space.suspicion(format!("{member} {broken}: {usage:?}, {status:?}", member = Name(member))))
     }
 
+    /// Notes a lack of memory after a member's turn. One turn is enough to report it, and the leader's verdict then outlasts it.
+    pub(crate) fn observe_turn(&mut self, process: &Process) {
+        self.was_any_short |= process.replica().space_status().lacks_memory;
+    }
+
     /// Notes the leader's voters, and whether the cluster is calm.
     pub(crate) fn observe_cluster(&mut self, env: &Env, now: Nanos) {
-        let mut processes = env.machines.iter().filter_map(|machine| machine.process.as_ref());
-        self.was_any_short |= env.situations.has(Situation::MemoryShortage)
-            || processes.any(|process| process.replica().space_status().lacks_memory);
-
         let leader = env.leader().and_then(|leader| env.machines[leader].process.as_ref()).map(Process::replica);
         let Some(leader) = leader else { return self.calm_since = now };
         let config = &leader.status().config;

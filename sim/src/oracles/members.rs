@@ -121,6 +121,7 @@ impl Oracles {
         let is_awaited = raft.match_indexes().any(|it| raft.awaited_by(Reader::Follower(it.member)).is_some());
         env.situations.note_if(is_awaited, Situation::FollowerFromDisk);
         env.situations.note_if(raft.awaited_by(Reader::Applier).is_some(), Situation::ApplierFromDisk);
+        self.disk_space.observe_turn(process);
         if is_deep {
             self.suspicions.tolerate(memory::check_log(member, raft, process.replica().applied_index()))?;
         }

@@ -203,6 +203,7 @@ oracles! {
         "final_phase/drills/overload.rs",
         "final_phase/drills/snapshot.rs",
         "modes/liveness/bench.rs",
+        "oracles/repeated_snapshots.rs",
     ],
     /// A leader that serves later requests does not let an earlier request time out.
     Starvation = "starvation" in ["oracles/starvation.rs"],

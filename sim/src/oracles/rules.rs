@@ -29,6 +29,8 @@ mod lifecycle;
 mod raft;
 mod replica;
 
+pub(super) use raft::size;
+
 /// The most characters of an input or of a list of outputs that a violation shows.
 const SHOWN_MAX: usize = 600;
 

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use quorate_api::etcdserverpb as pb;
+use quorate_core::replica::HandoverReason;
 use quorate_core::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest,
 };
 use quorate_core::rng::Rng;
-use quorate_core::{LeaseId, NodeId, Term, Ttl};
+use quorate_core::{Instant, LeaseId, NodeId, Term, Ttl};
 use quorate_jepsen::history::{Op, Response};
 
 use super::{Next, WRITER, put};
@@ -91,8 +92,13 @@ impl OverloadDrill {
         let agreed = agreed_leader(env, &voters);
         if agreed != self.agreed.map(|(agreed, _)| agreed) {
             if let (Stage::Overloaded, Some(((term, leader), _))) = (self.stage, self.agreed) {
-                let text = format!("huge requests alone have cost {leader:?} the leadership of term {term}");
-                return Err(Oracle::Load.suspicion(text));
+                if !has_just_yielded(env, now, leader) {
+                    let text = format!("huge requests alone have cost {leader:?} the leadership of term {term}");
+                    return Err(Oracle::Load.suspicion(text));
+                }
+                // The load was not alone, so the drill begins again under the successor.
+                self.calls.retain(|_, (request, _)| !matches!(request, ClientRequest::KeepAlive(_)));
+                (self.began, env.is_overloaded) = (None, false);
             }
             (self.agreed, self.stage, self.lease) = (agreed.map(|agreed| (agreed, now)), Stage::Settling, None);
         }
@@ -228,6 +234,14 @@ fn agreed_leader(env: &Env, voters: &[usize]) -> Option<(Term, NodeId)> {
     let of = |voter: &usize| env.raft_of(*voter).and_then(|raft| Some((raft.status().term, raft.status().leader?)));
     let first = of(voters.first()?)?;
     voters.iter().all(|voter| of(voter) == Some(first)).then_some(first)
+}
+
+/// Returns whether `leader` has just handed over to a higher priority, whose probation can end at any time.
+fn has_just_yielded(env: &Env, now: Nanos, leader: NodeId) -> bool {
+    let Some(machine) = env.machine_of(leader).map(|member| &env.machines[member]) else { return false };
+    let Some(replica) = machine.process.as_ref().map(|process| process.replica()) else { return false };
+    let is_recent = |at: Instant| machine.clock.read(now) < at + 2 * replica.config().raft.election_timeout;
+    replica.last_handover().is_some_and(|it| it.reason == HandoverReason::Priority && is_recent(it.at))
 }
 
 fn put_under_prefix(number: usize, value_bytes: usize) -> PutRequest {

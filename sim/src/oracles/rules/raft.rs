@@ -24,6 +24,7 @@ mod succession;
 mod tests;
 
 use step::Before;
+pub(crate) use step::size;
 pub(super) use step::{Context, Step, is_quorum};
 
 /// The history of one Raft instance, as far as the rules depend on it.

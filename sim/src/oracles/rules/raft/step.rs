@@ -177,7 +177,7 @@ pub(super) fn has_entry(raft: &Raft, index: LogIndex, term: Term) -> bool {
 }
 
 /// Returns the size with which an entry counts against Raft's limits.
-pub(super) fn size(entry: &Entry) -> u64 {
+pub(crate) fn size(entry: &Entry) -> u64 {
     32 + match &entry.payload {
         Payload::Empty => 0,
         Payload::Command(command) => command.len() as u64,
