@@ -1,7 +1,7 @@
 //! Component tests, which run one part of a member on generated inputs, without a cluster or an event queue.
 //!
 //! A test compares the component with an independent model, or states one of its promises. `cargo test` runs each test
-//! with a few seeds, and `quorate-sim trial` with any number of them.
+//! with a few seeds, and `quorate-sim search` with any number of them.
 //!
 //! To add a test, add it to `TESTS` in the file of its component. A failure is a contradiction, unless the check uses
 //! `suspect_unless!` or the table marks the whole test as a `policy`.
@@ -92,7 +92,7 @@ pub(crate) const COMPONENTS: &[(&str, &[Test])] = &[
 /// The result of a test, or of one of its steps. Any error is a violation.
 pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-/// A test that `quorate-sim trial` can select.
+/// A test that `quorate-sim` can select.
 pub(crate) struct Test<B = Body> {
     pub(crate) name: &'static str,
     /// One sentence that says what the test checks.

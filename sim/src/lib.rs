@@ -45,9 +45,10 @@
 //   host         runs members' processes, and reports to the layers before it
 //   components   tests of single components, without a cluster
 //   simulation   the event loop, and the madsim nodes that drive it
-//   modes        the ways to run simulations, one for each command
+//   modes        the ways to run simulations, and the table of their kinds
 //   explain      shrinks and displays failed runs
 //   api          `Cluster` and `Chaos`, for testing other projects
+//   cli          the command line of `quorate-sim`
 //
 // How to add:
 // - a fault: follow the steps in `plan/planned.rs`.
@@ -71,6 +72,7 @@ compile_error!(
 mod actors;
 #[cfg(madsim)]
 mod api;
+mod cli;
 #[macro_use]
 mod components;
 mod devices;
@@ -86,6 +88,8 @@ mod nemesis;
 mod oracles;
 mod plan;
 mod simulation;
+#[cfg(test)]
+mod tests;
 
 // Mutation tests compile an edited copy of the modules that are excluded above. See `sim/mutants/README.md`.
 #[cfg(feature = "mutants")]
@@ -96,6 +100,7 @@ include!(concat!(env!("OUT_DIR"), "/mutated.rs"));
 pub use api::{chaos, chaos::Chaos};
 #[cfg(madsim)] // To use this item, run: RUSTFLAGS="--cfg madsim" cargo test
 pub use api::{cluster, cluster::Cluster};
+pub use cli::main;
 pub use devices::disk::DiskOperation;
 pub use devices::network::LinkSelector;
 pub use env::totals::Totals;
@@ -123,7 +128,7 @@ pub use self::{
     devices::{backend, clock, disk, network, time, trace},
     env::{member, timeline},
     explain::{page, shrink, story},
-    modes::{failover, liveness, migrate, report, run, side_runs::SideRun, trials},
+    modes::{report, run},
     plan::{call, schedule, script, swarm, text_file, workload},
 };
 #[cfg(feature = "mutants")]

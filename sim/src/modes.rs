@@ -1,13 +1,12 @@
-//! The ways to run simulations, each behind a command of `quorate-sim`.
+//! The ways to run simulations. [`kinds`] lists them all.
 
 mod archive;
 mod disasters;
-pub mod failover;
-pub mod liveness;
-pub mod migrate;
+mod failover;
+pub(crate) mod kinds;
+mod liveness;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 pub mod report;
 pub mod run;
 pub(crate) mod side_runs;
-pub mod trials;

@@ -27,7 +27,7 @@ use crate::oracles::class::Tolerance;
 use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
-use crate::plan::schedule::{Fault, ScheduledFault};
+use crate::plan::schedule::ScheduledFault;
 use crate::plan::swarm::Setup;
 use crate::plan::swarm::small_disks::space_stream;
 
@@ -123,12 +123,6 @@ impl World {
 
     pub(crate) fn failover_clients(&mut self) -> &mut FailoverClients {
         &mut self.actors.failover_clients
-    }
-
-    /// Returns the faults of the schedule and of the outage that have been injected so far.
-    pub(crate) fn injected_faults(&self) -> Vec<Fault> {
-        let scheduled = self.env.setup.basic_faults().filter(|it| it.at <= self.now()).map(|it| it.fault);
-        scheduled.chain(self.final_phase.outage.faults.iter().copied()).collect()
     }
 
     /// Handles events until the run is over, without madsim. Pass the verdict to [`World::conclude`].

@@ -177,12 +177,10 @@ fn on_terminal(arguments: &[&str]) -> String {
 fn a_terminal_gets_a_short_verdict_and_a_pipe_gets_all_counters() {
     let has_counters = |text: &str| text.contains("\n  power cuts that lost bytes ");
     let has_verdict = |text: &str| text.ends_with("\nPASSED: no violation was found\n");
-    for seeds in ["--seed=3", "--seeds=3..4"] {
-        let short = on_terminal(&[seeds, "--duration=10"]);
-        assert!(short.lines().count() <= 4 && short.contains(" operations, ") && has_verdict(&short), "{short}");
-        let piped = String::from_utf8(run(&[seeds, "--duration=10"]).stdout).expect("text");
-        assert!(has_counters(&piped) && has_verdict(&piped), "{piped}");
-    }
+    let short = on_terminal(&["--seed=3", "--duration=10"]);
+    assert!(short.lines().count() <= 4 && short.contains(" operations, ") && has_verdict(&short), "{short}");
+    let piped = String::from_utf8(run(&["--seed=3", "--duration=10"]).stdout).expect("text");
+    assert!(has_counters(&piped) && has_verdict(&piped), "{piped}");
     assert!(has_counters(&on_terminal(&["--seed=3", "--duration=10", "--verbose"])));
 }
 
@@ -191,24 +189,16 @@ fn a_range_that_is_empty_or_reversed_is_refused() {
     refused(&["--seeds", "5..5"], "is empty");
     refused(&["--seeds", "9..5"], "is empty");
     refused(&["--seeds", "9"], "write it as A..B");
-    refused(&[], "--seed");
 }
 
 #[test]
 fn options_for_one_seed_are_refused_for_many_and_the_other_way_round() {
-    let one = [
-        &["--schedule", "/no/such/file"][..],
-        &["--report", "page.html"],
-        &["--shrink", "story"],
-        &["--shrink-cpu", "5"],
-        &["--log"],
-        &["--print-schedule"],
-    ];
-    let many = [&["--jobs", "2"][..], &["--keep-going"], &["--undecided-max", "1"], &["--seeds", "0..2"]];
+    let one = [&["--report", "page.html"][..], &["--shrink", "story"], &["--log"], &["--print-schedule"]];
+    let many = [&["--jobs", "2"][..], &["--keep-going"], &["--strict"], &["--seeds", "0..2"], &["--merge", "a"]];
     let ranges = one.into_iter().map(|option| (["--seeds", "0..2"], option));
     let seeds = many.into_iter().map(|option| (["--seed", "1"], option));
     for (whose, option) in ranges.chain(seeds) {
-        refused(&[&whose[..], option].concat(), &format!("'{}", option[0]));
+        refused(&[&whose[..], option].concat(), option[0]);
         refused(&[option, &whose].concat(), "cannot be used with");
     }
 }
@@ -221,30 +211,14 @@ fn options_that_need_a_run_are_refused_with_print_schedule() {
 }
 
 #[test]
-#[ignore = "slow: simulates several runs"]
-fn options_for_many_seeds_are_accepted_together() {
-    let output = run(&[
-        "--seeds",
-        "0..2",
-        "--no-side-runs",
-        "--duration",
-        "10",
-        "--check",
-        "--jobs",
-        "2",
-        "--undecided-max",
-        "1",
-    ]);
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-}
-
-#[test]
-#[ignore = "slow: simulates several runs"]
-fn the_highest_seed_is_not_followed_by_seed_0() {
-    let last = format!("{}..{}", u64::MAX - 1, u64::MAX);
-    let output = run(&["--seeds", &last, "--duration", "10", "--jobs", "2"]);
-    assert_eq!(output.status.code(), Some(0));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("1 of 1 seeds in "));
+fn the_help_begins_with_examples_and_fits_one_screen() {
+    let help = String::from_utf8(run(&["--help"]).stdout).unwrap();
+    assert!(help.starts_with("Examples:\n") && help.contains("\nMaintainers' commands:\n"), "{help}");
+    assert!(help.lines().count() <= 24 && help.lines().all(|line| line.len() <= 80), "{help}");
+    let all = String::from_utf8(run(&["search", "--help"]).stdout).unwrap();
+    for flag in help.split([' ', '[', ']', '`']).filter(|word| word.starts_with("--")) {
+        assert!(all.contains(flag), "{flag}");
+    }
 }
 
 #[test]
@@ -304,26 +278,20 @@ fn a_failed_run_ends_with_the_command_that_repeats_it() {
     let (seed, output) = failing.into_iter().find(|(_, output)| !output.status.success()).expect("W12 is noticed");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(output.status.code(), Some(1));
-    let again = format!(
-        "again: cargo run --release -p quorate-sim --features mutants -- --seed {seed} --duration 10 --mutant W12 --scheduler madsim"
-    );
-    assert_eq!(text.lines().last(), Some(again.as_str()));
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn a_failed_side_run_has_a_command_that_repeats_it() {
-    let output = run(&["--seeds", "0..20", "--keep-going", "--mutant", "Q23"]);
-    assert_eq!(output.status.code(), Some(1));
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let again = text.lines().find(|line| line.contains(" -- trial protocol/small-writes ")).expect("a command");
-    let arguments = Vec::from_iter(again.split(' ').skip_while(|word| *word != "trial"));
-    assert_eq!(run(&arguments).status.code(), Some(1), "{again}");
+    let (program, arguments) = text.lines().last().and_then(|line| line.split_once(" -- ")).expect(&text);
+    assert!(program.starts_with("again: cargo run") && program.contains("--features mutants"), "{text}");
+    assert_eq!(arguments, format!("--seed {seed} --duration 10 --scheduler madsim --mutant W12"));
 }
 
 #[test]
-fn an_unknown_trial_is_refused() {
-    refused(&["trial", "store,nothing"], "no trial begins with \"nothing\"");
+fn a_kind_that_is_unknown_or_does_not_fit_the_flags_is_refused() {
+    refused(&["store,nothing"], "\"nothing\" is not a kind of run. Name main, liveness, migration,");
+    refused(&["failover", "0..5"], "write `--seeds A..B`");
+    refused(&["store", "--seed", "1"], "--seed runs one kind");
+    refused(&["liveness", "--members", "3"], "--members 3 applies only to the kind `main`");
+    refused(&["liveness", "--seed", "1", "--print-schedule"], "the kind `liveness` has no schedule");
+    refused(&["--seed", "1", "log", "--log"], "the test `log` has no events");
+    refused(&["migration", "--require-situations"], "need the kind `main`");
 }
 
 #[test]
@@ -355,7 +323,6 @@ fn a_run_without_a_violation_has_a_page() {
 #[test]
 fn a_build_that_does_not_count_marks_says_so() {
     refused(&["--seeds", "0..1", "--require-marks"], "--features marks");
-    refused(&["campaign", "0..1", "--require-marks"], "--features marks");
 }
 
 #[cfg(not(feature = "mutants"))]
@@ -427,9 +394,9 @@ fn a_printed_schedule_gives_the_same_run_on_its_own_scheduler() {
 #[test]
 fn invalid_choices_are_refused_before_the_run() {
     refused(&["--seed", "1", "--members", "8"], "1..=7");
-    refused(&["campaign", "--faults", "kill,fry"], "unknown fault class \"fry\"");
+    refused(&["search", "--faults", "kill,fry"], "unknown fault class \"fry\"");
     refused(&["--seed", "1", "--faults", "kill", "--schedule", "file"], "cannot be used with");
-    refused(&["--seeds", "0..1000000", "--junit", "/nowhere/at/all"], "writing /nowhere/at/all");
+    refused(&["--seed", "1", "--duration", "86400", "--junit", "/nowhere/at/all"], "writing /nowhere/at/all");
 }
 
 #[test]
@@ -469,67 +436,4 @@ fn a_closed_pipe_is_no_failure() {
     let output = child.wait_with_output().expect("it ends");
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!((output.status.code(), text.as_str()), (Some(0), ""));
-}
-
-#[test]
-#[ignore = "slow: simulates several runs"]
-fn progress_is_printed_as_lines_if_there_is_no_terminal() {
-    let output = run(&["--seeds", "0..2"]);
-    assert_eq!(output.status.code(), Some(0));
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(text.contains("2 of 2 seeds in ") && text.contains("0 failed"), "{text}");
-}
-
-#[test]
-fn a_campaign_refuses_invalid_arguments() {
-    refused(&["campaign", "5..5"], "is empty");
-    refused(&["campaign", "many"], "write it as A..B");
-    refused(&["campaign", "--shard", "1"], "write it as I/N");
-    refused(&["campaign", "--shard", "2/2"], "I must be less than N");
-    refused(&["campaign", "--shard", "0/0"], "I must be less than N");
-    refused(&["campaign", "--minutes", "soon"], "invalid value 'soon'");
-    refused(&["campaign", "--code", "../other"], "expected a letter or digit");
-    let path = file("not-a-directory", "");
-    refused(&["campaign", "--code", "a", "--ledger", path.to_str().expect("UTF-8")], "creating the ledger");
-    fs::remove_file(path).expect("just written");
-}
-
-#[test]
-#[ignore = "slow: simulates several runs"]
-fn a_campaign_resumes_from_its_ledger_and_repeats_a_damaged_piece() {
-    let ledger = std::env::temp_dir().join(format!("quorate-sim-{}-campaign", std::process::id()));
-    // The range has two pieces of one seed each.
-    let campaign = |more: &[&str]| {
-        let common = ["campaign", "49..51", "--duration", "10", "--code", "a", "--ledger"];
-        let output = run(&[&common[..], &[ledger.to_str().expect("UTF-8")], more].concat());
-        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
-        assert_eq!(output.status.code(), Some(0), "{stdout}{stderr}");
-        (stdout, stderr)
-    };
-    let counters = |text: &str| -> Vec<String> {
-        text.lines().filter(|line| line.starts_with("  ") && !line.contains("CPU")).map(str::to_owned).collect()
-    };
-
-    assert_eq!(campaign(&["--shard", "2/3"]).0, "seeds 49..51, shard 2/3: nothing to do\n");
-    assert!(campaign(&["--shard", "1/2"]).0.contains("seeds 49..51, shard 1/2, code a\n"));
-    let (text, _) = campaign(&["--minutes", "0"]);
-    assert!(text.ends_with("1 of these seeds were run before, on the same code\n1 seeds left: the time was up\n"));
-    let (complete, warnings) = campaign(&["--minutes", ""]);
-    assert!(complete.ends_with("\n1 of these seeds were run before, on the same code\n"), "{complete}");
-    assert!(complete.contains("\n  seeds                                     2\n"), "{complete}");
-    assert_eq!(warnings, "");
-
-    for other in [["--code", "b"], ["--duration", "11"], ["--scheduler", "queue"], ["--small-disks", "-v"]] {
-        let (text, _) = campaign(&[&other[..], &["--minutes", "0"]].concat());
-        assert!(text.ends_with("nothing to do\n"), "{other:?} must not reuse the results: {text}");
-    }
-
-    let piece = ledger.join("a+10s/50..51");
-    let text = fs::read_to_string(&piece).expect("the piece was recorded");
-    fs::write(&piece, text.replace("\"seeds\": 1", "\"seeds\": 9")).expect("a temporary file");
-    let (repeated, warnings) = campaign(&[]);
-    assert!(warnings.contains("50..51, so its seeds must run again: the checksum does not match"), "{warnings}");
-    assert_eq!(counters(&repeated), counters(&complete));
-    assert!(campaign(&[]).0.ends_with("2 of these seeds were run before, on the same code\n"));
-    fs::remove_dir_all(ledger).expect("the campaign created it");
 }

@@ -1,60 +1,64 @@
-//! Tests of `--json` and `--junit`, with shards, time limits and interrupts.
+//! Tests of the files of a search, with shards, time limits, interrupts and `--merge`.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::PathBuf;
-use std::process::{Child, ExitStatus, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::cli::{file, refused, simulator};
+use crate::search::{directory, follow, json, read, search};
 
-/// Runs small clusters, and calls `meanwhile`. Returns the exit status, the JSON and the XML.
-fn results(name: &str, flags: &[&str], meanwhile: impl FnOnce(&Child)) -> (ExitStatus, Value, String) {
-    let paths = ["json", "xml"].map(|extension| file(&format!("{name}.{extension}"), ""));
-    let mut command = simulator();
-    command.args(flags).args(["--members=1", "--faults=none", "--json"]).arg(&paths[0]).arg("--junit").arg(&paths[1]);
-    let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    meanwhile(&child);
-    let status = child.wait().unwrap();
-    let [json, xml] = paths.each_ref().map(|path| fs::read_to_string(path).unwrap());
-    paths.into_iter().try_for_each(fs::remove_file).unwrap();
-    (status, serde_json::from_str(&json).unwrap(), xml)
-}
+/// The flags of the smallest runs.
+const SMALL: &str = "--unsafe-no-fsync --members 1 --faults none";
 
 fn seeds(json: &Value) -> Vec<u64> {
     json["seeds"].as_array().unwrap().iter().map(|result| result["seed"].as_u64().unwrap()).collect()
 }
 
 #[test]
-fn a_shard_reports_its_own_seeds() {
-    let (status, json, xml) = results("shard", &["--seeds=2..7", "--shard=1/2"], |_| ());
-    assert!(status.success() && json["passed"] == true && json["scheduler"] == "madsim", "{json}");
-    assert_eq!((seeds(&json), json["seeds_left"].as_u64()), (vec![3, 5], Some(0)));
-    assert!(json["counters"]["operations"].as_u64() > Some(0), "{json}");
-    assert!(xml.contains(r#"tests="2" failures="0""#) && xml.contains(r#"name="scheduler" value="madsim""#), "{xml}");
-    refused(&["--seeds=0..2", "--shard=2/3"], "shard 2/3 has none of the seeds 0..2");
+fn a_seed_and_a_shard_write_their_results_to_the_named_files() {
+    let (out, paths) = (directory("named"), ["json", "xml"].map(|extension| file(&format!("named.{extension}"), "")));
+    let shard = ["--seeds=2..7", "--shard=1/2", "--out", out.to_str().unwrap()];
+    for (flags, expected) in [(&["--seed=4"][..], vec![4]), (&shard, vec![3, 5])] {
+        let mut command = simulator();
+        command.args(flags).args(SMALL.split(' ')).arg("--json").arg(&paths[0]).arg("--junit").arg(&paths[1]);
+        assert!(command.output().unwrap().status.success());
+        let [json, xml] = paths.each_ref().map(|path| fs::read_to_string(path).unwrap());
+        let json: Value = serde_json::from_str(&json).unwrap();
+        assert!(json["passed"] == true && json["scheduler"] == "madsim" && json["seeds_left"] == 0, "{json}");
+        assert!(seeds(&json) == expected && json["counters"]["operations"].as_u64() > Some(0), "{json}");
+        assert!(
+            xml.contains(&format!(r#"tests="{}" skipped="0" errors="0" failures="0" time=""#, expected.len())),
+            "{xml}"
+        );
+    }
+    paths.into_iter().try_for_each(fs::remove_file).unwrap();
+    fs::remove_dir_all(out).unwrap();
 }
 
 #[test]
-fn a_time_limit_leaves_seeds_but_runs_at_least_one() {
-    let (status, json, _) = results("limit", &["--seeds=3..5000", "--minutes=0"], |_| ());
-    assert_eq!((status.code(), seeds(&json), json["seeds_left"].as_u64()), (Some(0), vec![3], Some(4_996)));
+fn a_time_limit_runs_at_least_one_seed_and_prints_the_command_for_the_others() {
+    let out = directory("limit");
+    let (code, text) = search(&out, &format!("{SMALL} --seeds 3..9 --shard 1/2 --jobs 1 --minutes 0.000001"));
+    assert_eq!((code, seeds(&json(&out)), json(&out)["seeds_left"].as_u64()), (Some(0), vec![3], Some(2)));
+    assert_eq!(follow(&text, "remaining seeds: ", &format!("--out \"{}\"", out.display())).0, Some(0));
+    assert_eq!(seeds(&json(&out)), [5, 7]);
+    fs::remove_dir_all(out).unwrap();
 }
 
-/// Sends SIGTERM to the simulator after its first seed. Each seed has its own thread, which may be in a child process.
+/// Sends SIGTERM to the simulator after its first seed. Each run has its own thread.
 #[expect(clippy::disallowed_methods, reason = "it waits for a real process")]
 fn interrupt(child: &Child) {
-    let entries = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
-    let has = |path: PathBuf, text: &str| fs::read_to_string(path).is_ok_and(|contents| contents.contains(text));
+    let is_run = |task: &PathBuf| fs::read_to_string(task.join("comm")).is_ok_and(|name| name.contains("simulation"));
     let mut threads = BTreeSet::new();
     for _ in 0..10_000 {
-        // This also matches the parent's ID in a child's line `PPid`.
-        let family = entries("/proc".into()).filter(|it| has(it.join("status"), &format!("Pid:\t{}\n", child.id())));
-        threads.extend(family.flat_map(|it| entries(it.join("task"))).filter(|it| has(it.join("comm"), "simulation")));
+        let tasks = fs::read_dir(format!("/proc/{}/task", child.id())).into_iter().flatten().flatten();
+        threads.extend(tasks.map(|entry| entry.path()).filter(is_run));
         if threads.len() > 1 {
             break;
         }
@@ -64,29 +68,77 @@ fn interrupt(child: &Child) {
 }
 
 #[test]
-fn an_interrupted_command_reports_the_finished_seeds_and_fails() {
-    let ledger = std::env::temp_dir().join(format!("quorate-sim-{}-interrupted", std::process::id()));
-    for flags in
-        [&["--seeds=3..500"][..], &["campaign", "3..500", "--jobs=1", "--code=a", "--ledger", ledger.to_str().unwrap()]]
-    {
-        let (status, json, xml) = results("interrupt", flags, interrupt);
-        assert_eq!((status.signal(), seeds(&json).first()), (Some(15), Some(&3)));
-        assert!(json["passed"] == false && json["failure"]["oracle"] == "interrupted", "{json}");
-        assert!(xml.contains(r#"name="seed 3""#) && xml.contains(r#"<failure type="interrupted""#), "{xml}");
-    }
-    fs::remove_dir_all(ledger).unwrap();
+fn an_interrupted_search_reports_the_finished_seeds_and_the_command_for_the_others() {
+    let (out, mut command) = (directory("interrupted"), simulator());
+    command.args(["--seeds=3..50000", "--jobs=1", "--out"]).arg(&out).args(SMALL.split(' '));
+    let child = command.stdout(Stdio::piped()).spawn().unwrap();
+    interrupt(&child);
+    let (output, json, xml) = (child.wait_with_output().unwrap(), json(&out), read(&out, "junit.xml"));
+    assert_eq!((output.status.signal(), seeds(&json).first()), (Some(15), Some(&3)));
+    assert!(json["passed"] == false && json["failure"]["oracle"] == "interrupted", "{json}");
+    assert!(xml.contains(r#"name="seed 3""#) && xml.contains(r#"type="interrupted""#), "{xml}");
+    let remaining = format!("search --seeds {}..50000 ", seeds(&json).last().unwrap() + 1);
+    assert!(String::from_utf8_lossy(&output.stdout).contains(&remaining), "{output:?}");
+    fs::remove_dir_all(out).unwrap();
+}
+
+/// Merges the directories with these names in `root`. Returns the exit code and the summary.
+fn merge(root: &Path, names: &[&str]) -> (Option<i32>, String) {
+    let output = simulator().current_dir(root).args(["search", "--merge"]).args(names).output().unwrap();
+    (output.status.code(), read(&root.join("sim-results"), "summary.md"))
 }
 
 #[test]
-#[ignore = "slow: simulates several runs"]
-fn a_campaign_reports_new_and_reused_seeds() {
-    let ledger = std::env::temp_dir().join(format!("quorate-sim-{}-reported", std::process::id()));
-    let campaign =
-        |flag| results("campaign", &["campaign", "49..51", "--ledger", ledger.to_str().unwrap(), flag], |_| ()).1;
-    assert_eq!(seeds(&campaign("--shard=1/2")), [50]);
-    let limited = campaign("--minutes=0");
-    assert_eq!((seeds(&limited), limited["seeds_left"].as_u64()), (vec![50], Some(1)));
-    let (whole, range) = (campaign("--shard=0/1"), results("range", &["--seeds=49..51"], |_| ()).1);
-    assert_eq!((seeds(&whole), &whole["counters"]["operations"]), (vec![49, 50], &range["counters"]["operations"]));
-    fs::remove_dir_all(ledger).unwrap();
+fn merged_shards_pass_only_if_they_are_the_whole_of_one_search() {
+    let root = directory("merge");
+    for (name, flags) in [
+        ("a", "--seeds 0..3 --shard 0/2"),
+        ("b", "--seeds 0..3 --shard 1/2"),
+        ("whole", "--seeds 0..3"),
+        ("fewer", "--seeds 0..2 --shard 1/2"),
+    ] {
+        assert_eq!(search(&root.join(name), &format!("{SMALL} {flags}")).0, Some(0));
+    }
+    let (code, summary) = merge(&root, &["b", "a"]);
+    assert!(code == Some(0) && summary.starts_with("## Simulation passed: 3 seeds"), "{summary}");
+    let [merged, whole] = ["sim-results", "whole"].map(|name| json(&root.join(name)));
+    assert_eq!((seeds(&merged), &merged["counters"]), (vec![0, 1, 2], &whole["counters"]));
+    assert_eq!(merged["kinds"]["main"]["situations"], whole["kinds"]["main"]["situations"]);
+
+    let edited = |name: &str, pointer: &str, value: Value| {
+        let mut results = json(&root.join("b"));
+        *results.pointer_mut(pointer).unwrap() = value;
+        fs::create_dir(root.join(name)).unwrap();
+        fs::write(root.join(name).join("results.json"), results.to_string()).unwrap();
+    };
+    edited("older", "/commit", "0d62be2".into());
+    edited("killed", "/failure", serde_json::json!({ "oracle": "interrupted", "message": "killed" }));
+    edited("damaged", "/seeds", 7.into());
+    for (names, because) in [
+        (&["a"][..], "shard 1/2 is missing"),
+        (&["a", "b", "b"], "b and b are both shard 1/2"),
+        (&["a", "older"], "older has commit 0d62be2, but a has commit "),
+        (&["a", "fewer"], "--seeds 0..2"),
+        (&["a", "whole"], "whole has one of 1 shards"),
+        (&["a", "killed"], "killed has failed: killed"),
+        (&["a", "damaged"], "does not have the results of this version"),
+        (&["absent"], "reading absent/results.json"),
+    ] {
+        let (code, summary) = merge(&root, names);
+        assert!(code == Some(1) && summary.contains(because), "{names:?}: {summary}");
+    }
+    let shard = root.join("a");
+    refused(&["--merge", shard.to_str().unwrap(), "--out", shard.to_str().unwrap()], "would replace those in");
+    fs::remove_dir_all(root).unwrap();
+}
+
+#[test]
+fn a_merged_summary_explains_the_failure_of_a_shard() {
+    let root = directory("merged failure");
+    let flags = "--unsafe-no-fsync --members 1 --faults power --seeds 0..20 --shrink-cpu 1";
+    let (code, text) = search(&root.join("a"), flags);
+    let (merged_code, summary) = merge(&root, &["a"]);
+    assert_eq!((code, merged_code), (Some(1), Some(1)), "{text}");
+    assert_eq!(summary, read(&root.join("a"), "summary.md"));
+    fs::remove_dir_all(root).unwrap();
 }

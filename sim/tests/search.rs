@@ -10,12 +10,12 @@ use serde_json::Value;
 use crate::cli::{refused, simulator};
 
 /// Returns a directory whose name needs quotes in a shell.
-fn directory(name: &str) -> PathBuf {
+pub(crate) fn directory(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("quorate-sim-{} {name}'s results", std::process::id()))
 }
 
 /// Searches as an installed program would. Returns the exit code and the output.
-fn search(out: &Path, flags: &str) -> (Option<i32>, String) {
+pub(crate) fn search(out: &Path, flags: &str) -> (Option<i32>, String) {
     let mut command = simulator();
     let output =
         command.env_remove("CARGO_PKG_NAME").arg("search").args(flags.split(' ')).arg("--out").arg(out).output();
@@ -24,17 +24,17 @@ fn search(out: &Path, flags: &str) -> (Option<i32>, String) {
 }
 
 /// Runs the command that follows `label` in `text`. Returns its exit code and its output.
-fn follow(text: &str, label: &str, more: &str) -> (Option<i32>, String) {
+pub(crate) fn follow(text: &str, label: &str, more: &str) -> (Option<i32>, String) {
     let command = text.lines().find_map(|line| line.strip_prefix(label)).expect(text);
     let output = Command::new("sh").args(["-c", &format!("{command} {more}")]).output().unwrap();
     (output.status.code(), String::from_utf8(output.stdout).unwrap())
 }
 
-fn read(out: &Path, name: &str) -> String {
+pub(crate) fn read(out: &Path, name: &str) -> String {
     fs::read_to_string(out.join(name)).unwrap()
 }
 
-fn json(out: &Path) -> Value {
+pub(crate) fn json(out: &Path) -> Value {
     serde_json::from_str(&read(out, "results.json")).unwrap()
 }
 
@@ -65,6 +65,13 @@ fn a_power_cut_without_syncs_loses_a_write_and_the_search_explains_it() {
             "{replayed}"
         );
     }
+
+    // A search of the shrunk schedule must not remove that file, although it replaces the other results.
+    let (path, before) = (out.join("schedule.txt"), read(&out, "schedule.txt"));
+    let seed = text.split_once("FAILED: seed ").unwrap().1.split(' ').next().unwrap().parse::<u64>().unwrap();
+    let mut again = simulator();
+    again.args(["search", &format!("--seeds={seed}..{}", seed + 1), "--schedule"]).arg(path).arg("--out").arg(&out);
+    assert_eq!((again.output().unwrap().status.code(), read(&out, "schedule.txt")), (Some(1), before));
 
     // The same faults and requests lose nothing if the members sync, or if only their processes die.
     let schedule = read(&out, "schedule.txt");
@@ -110,6 +117,52 @@ fn the_seeds_are_fresh_unless_a_commit_chooses_them_and_the_printed_command_repe
 }
 
 #[test]
+fn each_seed_runs_each_named_kind_and_the_summary_says_what_was_covered() {
+    let out = directory("kinds");
+    let last = format!("--seeds {}..{}", u64::MAX - 1, u64::MAX);
+    let (code, text) = search(&out, &format!("main budget/le --members 1 --faults none --check --jobs 2 {last}"));
+    assert_eq!(code, Some(0), "{text}");
+    for part in ["\ncommit: ", "main: 1 run, ", " events, ", "2 tests: 2 runs, ", "situations that never occurred"] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    assert!(read(&out, "summary.md").contains("\n    wipe: a disk is lost\n"));
+    fs::remove_dir_all(out).unwrap();
+}
+
+#[test]
+fn each_file_of_a_directory_runs_with_each_seed() {
+    let (scenarios, out) = (directory("scenarios"), directory("of scenarios"));
+    fs::create_dir_all(&scenarios).unwrap();
+    let run =
+        || simulator().args(["--seeds=0..2", "--schedule"]).arg(&scenarios).arg("--out").arg(&out).output().unwrap();
+    assert!(String::from_utf8_lossy(&run().stderr).contains("has no schedule file"));
+    let text = "set members=1\nset clients=1\nset duration=2s\n1s kill member=0 down=10ms";
+    for (name, text) in [("a.txt", text), ("b.txt", text), ("README.md", "prose"), (".a.txt.swp", "junk")] {
+        fs::write(scenarios.join(name), text).unwrap();
+    }
+    let output = run();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && text.contains("a.txt: 2 runs, ") && text.contains("b.txt: 2 runs, "),
+        "{output:?}"
+    );
+    [scenarios, out].into_iter().try_for_each(fs::remove_dir_all).unwrap();
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn a_failed_side_run_has_a_command_that_repeats_it() {
+    let out = directory("side");
+    let (code, text) = search(&out, "--seeds 0..20 --strict --mutant Q23 --shrink-cpu 1 --keep-going");
+    assert_eq!(code, Some(1), "{text}");
+    let results = json(&out);
+    let failures = results["seeds"].as_array().unwrap().iter().map(|it| &it["failure"]);
+    let failure = failures.into_iter().find(|it| it["kind"] == "protocol/small-writes").expect(&text);
+    assert_eq!(follow(failure["command"].as_str().unwrap(), "", "").0, Some(1));
+    fs::remove_dir_all(out).unwrap();
+}
+
+#[test]
 fn invalid_arguments_are_refused_before_the_search() {
     refused(&["search", "--minutes", "0"], "greater than 0");
     refused(&["search", "--minutes", "1e300"], "too large");
@@ -118,6 +171,9 @@ fn invalid_arguments_are_refused_before_the_search() {
     refused(&["search", "--unsafe-no-fsync", "--small-disks"], "cannot be used with");
     refused(&["search", "--unsafe-no-fsync", "--faults", "kill,wipe"], "supports only the faults kill,power,");
     refused(&["search", "--seeds", "0..2", "--shard", "2/3"], "has none of the seeds");
+    refused(&["search", "--shard", "1"], "write it as I/N");
+    refused(&["search", "--shard", "2/2"], "I must be less than N");
+    refused(&["search", "--merge", "a", "--members", "3"], "cannot be used with");
     refused(&["search", "--out", "/dev/null/results"], "creating /dev/null/results");
 }
 
@@ -165,7 +221,7 @@ fn a_mutant_that_only_a_deadline_detects_fails_the_search_once_it_recurs() {
     assert!(code == Some(0) && text.contains(suspicion["command"].as_str().unwrap()), "{text}");
     let xml = read(&out, "junit.xml");
     assert!(xml.contains(r#"failures="0""#) && xml.contains("class: suspicion"), "{xml}");
-    assert_eq!(simulator().args(["--mutant=C02", "--seeds", &range]).output().unwrap().status.code(), Some(1));
+    assert_eq!(search(&out, &format!("--mutant C02 --seeds {range} --strict --shrink-cpu 1")).0, Some(1));
     fs::remove_dir_all(out).unwrap();
 }
 

@@ -31,10 +31,13 @@ fn shrink_first_failure(mutant: &str, scheduler: &str, from: u64) -> (u64, u64) 
         let output = output.expect("the simulator starts");
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
     };
-    let (_, text) = sim(&["--no-side-runs", "--seeds", &format!("{from}..200")]);
-    let failed = text.lines().find_map(|line| line.strip_prefix("seed ")?.split_once(" FAILED: "));
-    let (seed, violation) = failed.unwrap_or_else(|| panic!("{mutant} is never noticed: {text}"));
-    let oracle = violation.split(':').next().expect("it has a name");
+    let failure = |seed: u64| {
+        let (_, text) = sim(&["--seed", &seed.to_string()]);
+        let (oracle, _) = text.split_once("FAILED at ")?.1.lines().nth(1)?.split_once(':')?;
+        Some((seed.to_string(), oracle.to_owned()))
+    };
+    let (seed, oracle) = (from..200).find_map(failure).unwrap_or_else(|| panic!("{mutant} is never noticed"));
+    let seed = seed.as_str();
     let shrink = |start: &[&str]| {
         let (code, text) = sim(&[start, &["--seed", seed, "--shrink", file, "--shrink-cpu", "15"]].concat());
         assert_eq!(code, Some(1), "{text}");

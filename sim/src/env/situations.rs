@@ -1,7 +1,7 @@
 //! The table of the situations that default seeds must reach often. It includes an effect of each kind of fault, because a
 //! fault that never changes a run tests nothing.
 //!
-//! `quorate-sim --seeds A..B --require-situations` fails if a situation occurs in fewer than one of 20 seeds. To add a
+//! `quorate-sim search --require-situations` fails if a situation occurs in fewer than one of 20 seeds. To add a
 //! situation, add a line to the table. Either name a counter of [`Totals`] there, or call [`Situations::note`].
 
 mod features;

@@ -3,7 +3,7 @@
 use crate::devices::name::Name;
 use crate::devices::time::{Nanos, format_seconds};
 use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
-use crate::modes::trials;
+use crate::modes::kinds;
 use crate::oracles::{Oracle, Violation};
 use crate::plan::schedule::ScheduledFault;
 
@@ -25,7 +25,7 @@ enum Weight {
 #[must_use]
 pub fn promise(violation: &Violation) -> &'static str {
     let name = violation.description().strip_prefix("trial ").and_then(|rest| Some(rest.split_once(": ")?.0));
-    let trial = trials::catalogue().find(|trial| Some(trial.name) == name);
+    let trial = kinds::all().find(|trial| Some(trial.name) == name);
     trial.map(|trial| trial.about).or(violation.kind().map(Oracle::promise)).unwrap_or_default()
 }
 

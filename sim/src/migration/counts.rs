@@ -1,7 +1,5 @@
 //! How often the runs have reached the situations that matter for a migration.
 
-use std::fmt;
-
 macro_rules! counts {
     ($($variant:ident $label:literal,)+) => {
         /// A situation that is counted.
@@ -27,9 +25,6 @@ macro_rules! counts {
 }
 
 counts! {
-    Seconds "simulated seconds",
-    Operations "operations",
-    Faults "faults",
     Takeovers "takeovers",
     Joins "empty members that joined etcd",
     Snapshots "snapshots from etcd",
@@ -50,7 +45,6 @@ counts! {
     Differences "detected differences",
     Halts "halted members",
     Stalemates "stalemates",
-    Undecided "undecided histories",
     Maintenances "failures after a maintenance",
     Floods "floods of a stalled etcd",
     SlowHashes "hashes of a large store",
@@ -71,16 +65,5 @@ impl Counts {
 
     pub(crate) fn add(&mut self, count: Count, times: u64) {
         self.0[count as usize] += times;
-    }
-
-    /// Adds the numbers of another run.
-    pub fn merge(&mut self, other: &Self) {
-        Count::ALL.iter().for_each(|count| self.add(*count, other.get(*count)));
-    }
-}
-
-impl fmt::Display for Counts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Count::ALL.iter().try_for_each(|count| writeln!(f, "  {:<34}{}", count.label(), self.get(*count)))
     }
 }

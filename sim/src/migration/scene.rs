@@ -2,7 +2,7 @@
 
 use quorate_core::NodeId;
 
-use super::counts::{Count, Counts};
+use super::counts::Counts;
 use super::faults::Faults;
 use super::guest::Input;
 use super::machine::Site;
@@ -70,13 +70,8 @@ impl Migration {
     }
 
     /// Returns the situations that the run has reached.
-    pub(crate) fn counts(&self, env: &Env) -> Counts {
-        let mut counts = self.checks.counts;
-        counts.add(Count::Seconds, env.events.now() / SECOND);
-        counts.add(Count::Operations, env.totals.answered);
-        counts.add(Count::Faults, env.totals.faults);
-        counts.add(Count::Undecided, env.totals.undecided);
-        counts
+    pub(crate) fn counts(&self) -> Counts {
+        self.checks.counts
     }
 }
 

@@ -30,27 +30,9 @@ mod small_disk;
 mod small_memory;
 
 use self::bench::Bench;
-use crate::devices::time::Nanos;
-use crate::modes::report::Recording;
+use crate::modes::report::{Recording, Report};
+use crate::oracles::Verdict;
 use crate::oracles::panics::{catch_panic, on_own_thread};
-use crate::oracles::{Verdict, Violation};
-use crate::plan::swarm::Setup;
-
-/// The result of one run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Report {
-    /// The trace hash.
-    pub hash: u64,
-    /// The faults that the seed has drawn, one per line.
-    pub faults: Vec<String>,
-    /// Whether the checker gave up on the history.
-    pub is_undecided: bool,
-    /// The violation, if any, and the simulated time at which it was detected.
-    pub violation: Option<(Violation, Nanos)>,
-    /// One line per event, if that was requested.
-    pub log: Option<Vec<String>>,
-}
 
 /// Seeds that differ by a multiple of this number have the same scenario.
 pub(super) const SCENARIO_PERIOD: u64 = 16 * placement::ALL.len() as u64;
@@ -58,17 +40,8 @@ pub(super) const SCENARIO_PERIOD: u64 = 16 * placement::ALL.len() as u64;
 /// The first seed of each scenario.
 pub(super) const SCENARIO_SEEDS: [u64; 12] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 15, 23, 31];
 
-/// Runs `seed`. With `has_log`, the report includes one line per event.
-#[must_use]
-pub fn run(seed: u64, has_log: bool) -> Report {
-    let (report, _, faults) = run_recorded(seed, Recording { log: has_log, ..Recording::default() });
-    let is_undecided = report.totals.undecided > 0;
-    Report { hash: report.hash, faults, is_undecided, violation: report.violation, log: report.log }
-}
-
-/// Runs `seed`, and returns the full report, the cluster's setup and the descriptions of the faults.
-#[must_use]
-pub fn run_recorded(seed: u64, recording: Recording) -> (super::report::Report, Setup, Vec<String>) {
+/// Runs the scenario of `seed`.
+pub(super) fn run(seed: u64, recording: Recording) -> Report {
     let (scenario, sizes) = scenario_of(seed);
     on_own_thread(move || {
         let mut bench = Bench::new(seed, sizes, recording);
@@ -76,8 +49,7 @@ pub fn run_recorded(seed: u64, recording: Recording) -> (super::report::Report, 
             let verdict = bench.start().and_then(|()| scenario(&mut bench));
             bench.finish(verdict)
         });
-        let setup = Setup::clone(&bench.world.env.setup);
-        (super::run::report(bench.world, verdict), setup, bench.faults)
+        Report { lasting_faults: bench.faults, ..super::run::report(bench.world, verdict) }
     })
 }
 
@@ -102,6 +74,25 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    #[ignore = "slow: simulates several runs"]
+    fn every_service_makes_progress_while_faults_stay() {
+        for seed in 0..24 {
+            let report = run(seed, Recording::default());
+            assert_eq!(
+                (report.violation, report.totals.undecided),
+                (None, 0),
+                "seed {seed}: {:#?}",
+                report.lasting_faults
+            );
+        }
+    }
+
+    #[test]
+    fn a_seed_gives_the_same_run_with_and_without_a_log() {
+        assert_eq!(run(3, Recording::default()).hash, run(3, Recording { log: true, ..Recording::default() }).hash);
+    }
 
     #[test]
     fn the_listed_seeds_run_each_scenario_once() {

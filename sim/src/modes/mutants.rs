@@ -5,8 +5,9 @@ use std::io::{self, Write};
 
 use quorate_mutant_switch::{Mutant, plant};
 
+use crate::modes::kinds::{self, Kind};
+use crate::modes::report::Recording;
 use crate::modes::run::cpu_seconds;
-use crate::modes::{liveness, migrate, trials};
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::{Choices, Setup};
 
@@ -247,7 +248,7 @@ fn search_order(first: u64) -> impl Iterator<Item = (u64, bool)> {
 fn failing_oracle(scheduler: Scheduler, mutant: Mutant, seed: u64) -> Option<String> {
     let is_about_migration = mutant.id().starts_with('M');
     let violation = if is_about_migration {
-        migrate::run(Setup::draw_migration(seed), false).0.violation
+        kinds::named("migration").run(seed, Recording::default()).violation
     } else {
         scheduler.run(Setup::generate(seed, Choices::default()), false).violation
     };
@@ -256,13 +257,17 @@ fn failing_oracle(scheduler: Scheduler, mutant: Mutant, seed: u64) -> Option<Str
 
 /// Returns the name of the first component test that fails with `seed`, after [`BY_TEST`].
 fn failing_component_test(seed: u64) -> Option<String> {
-    let failed = trials::catalogue().find(|it| it.is_component_test() && trials::run_alone(it.name, seed).is_err())?;
+    let failed = kinds::all().find(|kind| kind.is_component_test() && fails(kind, seed))?;
     Some(format!("{BY_TEST}{}", failed.name))
 }
 
 /// Returns [`BY_LIVENESS`] if the liveness mode fails with `seed`.
 fn failing_liveness_run(seed: u64) -> Option<String> {
-    liveness::run(seed, false).violation.map(|_| BY_LIVENESS.into())
+    fails(kinds::named("liveness"), seed).then(|| BY_LIVENESS.into())
+}
+
+fn fails(kind: &Kind, seed: u64) -> bool {
+    kind.run(seed, Recording::default()).violation.is_some()
 }
 
 #[cfg(test)]

@@ -1,14 +1,21 @@
 //! The result of a run.
 
+use quorate_core::reach::Mark;
+
+use crate::actors::failover_clients;
+use crate::devices::time::Nanos;
 pub use crate::env::recorder::Recording;
+use crate::env::situations::Situation;
 use crate::env::timeline::Timeline;
 pub use crate::env::totals::Totals;
+use crate::migration::{Count, Counts};
 use crate::oracles::Violation;
 use crate::plan::schedule::ScheduledFault;
 use crate::plan::script::ClientAction;
+use crate::plan::swarm::Setup;
 
-/// The result of a run.
-#[derive(Clone, Debug)]
+/// The result of a run of any kind. A test without a cluster has only a seed and a violation.
+#[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
@@ -28,4 +35,37 @@ pub struct Report {
     pub leader_faults: Vec<ScheduledFault>,
     /// [`Recording::timeline`], if requested.
     pub timeline: Option<Timeline>,
+    /// The faults of the schedule that have not happened.
+    pub(crate) missed_faults: Vec<String>,
+    /// With the timeline, the setup of the cluster.
+    pub(crate) setup: Option<Setup>,
+    /// The situations that the run has reached.
+    pub(crate) situations: Vec<Situation>,
+    /// The coverage marks that the run has reached, as in [`quorate_core::reach::reached_by_thread`].
+    pub(crate) marks: u128,
+    /// The simulated time of the first hit of each mark that an event has reached.
+    pub(crate) first_hits: Vec<(Mark, Nanos)>,
+    /// The counters of a migration.
+    pub(crate) migration: Option<Counts>,
+    /// The counters of the failover clients.
+    pub(crate) failover: failover_clients::Counts,
+    /// The descriptions of the faults that a run of `liveness` has arranged.
+    pub(crate) lasting_faults: Vec<String>,
+}
+
+impl Report {
+    /// Returns all counters, each with its label.
+    pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
+        let mut counters = vec![("events", self.events)];
+        counters.extend(self.totals.labelled());
+        counters.extend([
+            ("failover: calls", self.failover.calls),
+            ("failover: abandoned attempts", self.failover.abandoned),
+            ("failover: unknown writes", self.failover.unknown_writes),
+        ]);
+        if let Some(counts) = &self.migration {
+            counters.extend(Count::ALL.iter().map(|count| (count.label(), counts.get(*count))));
+        }
+        counters
+    }
 }

@@ -1,11 +1,8 @@
 //! Runs a simulation on its own thread.
 
-use quorate_core::reach::Mark;
+use quorate_core::reach;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::devices::time::Nanos;
-pub use crate::env::situations::Situation;
-use crate::migration::Counts;
 use crate::modes::report::{Recording, Report};
 use crate::modes::{archive, disasters};
 use crate::oracles::Verdict;
@@ -17,9 +14,6 @@ use crate::simulation::World;
 /// The highest seed at which a search may start. It leaves room for the seeds that follow.
 pub const FROM_MAX: u64 = u64::MAX / 2;
 
-/// The coverage marks that a run has reached, each with the simulated time of its first hit.
-pub type FirstHits = Vec<(Mark, Nanos)>;
-
 impl Scheduler {
     /// Runs `setup`. If `log` is true, the report includes one line per event.
     #[must_use]
@@ -30,24 +24,12 @@ impl Scheduler {
     /// Runs `setup` and records what is requested.
     #[must_use]
     pub fn run_recorded(self, setup: Setup, recording: Recording) -> Report {
-        self.run_counted(setup, recording).0
-    }
-
-    /// Runs `setup`, and also returns its marks and the situations that it has reached.
-    #[must_use]
-    pub fn run_with_situations(self, setup: Setup) -> (Report, FirstHits, Vec<Situation>) {
-        let (report, first_hits, _, situations) = self.run_counted(setup, Recording::default());
-        (report, first_hits, situations)
-    }
-
-    /// Runs `setup`, and also returns its marks, the counts of a migration, and the situations that it has reached.
-    pub(crate) fn run_counted(self, setup: Setup, recording: Recording) -> (Report, FirstHits, Counts, Vec<Situation>) {
         assert!(self == Self::Queue || !setup.is_migration(), "a migration runs only on the queue");
         on_own_thread(move || simulate(self, World::planned(setup, recording)))
     }
 }
 
-fn simulate(scheduler: Scheduler, mut world: World) -> (Report, FirstHits, Counts, Vec<Situation>) {
+fn simulate(scheduler: Scheduler, mut world: World) -> Report {
     let (verdict, mut world) = match scheduler {
         #[cfg(madsim)]
         Scheduler::Madsim => crate::simulation::nodes::run(world),
@@ -58,17 +40,22 @@ fn simulate(scheduler: Scheduler, mut world: World) -> (Report, FirstHits, Count
         disasters::follow_run(&mut world.env, &world.oracles)?;
         archive::follow_run(&mut world)
     });
-    let first_hits = std::mem::take(&mut world.first_hits);
-    let counts = world.migration.as_ref().map(|migration| migration.counts(&world.env)).unwrap_or_default();
-    let situations = world.env.situations.reached(&world.env.totals);
-    (report(world, verdict), first_hits, counts, situations)
+    report(world, verdict)
 }
 
-/// Returns the report of a simulation that has ended with `verdict`.
+/// Returns the report of a simulation that has ended with `verdict`. Call it on the thread of that simulation.
 pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
     let violation = world.conclude(verdict);
     Report {
         seed: world.env.setup.seed,
+        setup: world.env.recorder.timeline.is_some().then(|| Setup::clone(&world.env.setup)),
+        situations: world.env.situations.reached(&world.env.totals),
+        marks: reach::reached_by_thread(),
+        first_hits: std::mem::take(&mut world.first_hits),
+        migration: world.migration.as_ref().map(|migration| migration.counts()),
+        failover: world.failover_clients().counts,
+        lasting_faults: Vec::new(),
+        missed_faults: Vec::new(),
         hash: world.env.trace.hash(),
         events: world.env.trace.events(),
         totals: world.env.totals,
