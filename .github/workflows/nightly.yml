@@ -87,10 +87,31 @@ jobs:
         run: >
           cargo run --locked --release -p quorate-sim -- search --minutes 60 --scheduler queue
           --shard ${{ matrix.shard }}/${{ strategy.job-total }} ${SEEDS:+--seeds "$SEEDS"}
+      - uses: actions/upload-artifact@v6
+        if: always()
+        with:
+          name: shard-${{ matrix.shard }}
+          path: sim-results
+          overwrite: true
+
+  simulation-verdict:
+    needs: simulate
+    if: ${{ !cancelled() }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/setup
+      - uses: actions/download-artifact@v7
+        with:
+          pattern: shard-*
+          path: shards
+      - run: cargo run --locked -p quorate-sim -- search --merge shards/*
       - if: always()
         run: cat sim-results/summary.md >>"$GITHUB_STEP_SUMMARY"
       - uses: actions/upload-artifact@v6
-        if: failure()
+        if: always()
         with:
-          name: sim-results-${{ matrix.shard }}
+          name: sim-results
           path: sim-results
+          overwrite: true

@@ -31,6 +31,6 @@ ci/deploy/packages.sh "$tmp/one"
 tar --extract --file "$tmp"/one/*.tar.gz --strip-components 1 --directory "$tmp"
 # The server must be statically linked, because its container image has no libraries.
 ! ldd "$tmp/quorate" 2>/dev/null | grep '=>' || { echo "the released server is not statically linked"; exit 1; }
-"$tmp/quorate-sim" --seeds 0..4 --scheduler madsim
+"$tmp/quorate-sim" search --seeds 0..4 --scheduler madsim --strict --out "$tmp/sim-results"
 ci/deploy/nss.sh "$tmp"
 QUORATE_BIN=$tmp/quorate ci/deploy/manifests.sh

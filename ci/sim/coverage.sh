@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Checks that the simulator runs every line of the simulated code, except in the functions that
-# ci/sim/coverage/uncovered.txt lists. It runs seeds of all modes and of the component tests until that is true, so a
+# ci/sim/coverage/uncovered.txt lists. It runs seeds of the kinds below until that is true, so a
 # change that makes other seeds reach a line changes only the script's duration.
 #   ci/sim/coverage.sh [--default] [A..B]
-#     --default  run only `quorate-sim --seeds`, and check the share of the branches that it takes in each area against
+#     --default  run only the default search, and check the share of the branches that it takes in each area against
 #                ci/sim/coverage/floors.txt. With fewer than 1,000 seeds, the shares are only reported.
 #     A..B       the seeds to try, B excluded (default: 0..4000)
 #   JOBS: seeds that run at once (default: one per core)
@@ -29,8 +29,7 @@ root=$(pwd -P) build=$target/sim-coverage
 sim=$build/release/quorate-sim
 # The number of seeds that one process runs.
 piece=10
-# The limit for undecided histories is the campaign's job.
-default_mode="--scheduler queue --undecided-max $piece --seeds"
+default_mode="--scheduler queue"
 
 # `sample` is the number of seeds that run before the first check.
 if [ "${1:-}" = --default ]; then
@@ -39,7 +38,7 @@ if [ "${1:-}" = --default ]; then
   out=$build/default sample=1000 report=areas.awk expected=ci/sim/coverage/floors.txt
 else
   # Some lines need the full load.
-  modes=({"","--duration 20 "}"--no-side-runs $default_mode" {migration,liveness}" --seeds" failover "trial components,archive")
+  modes=({"","--duration 20 "}"main $default_mode" migration liveness failover "components archive")
   out=$build sample=0 report=report.awk expected=$list
 fi
 
@@ -70,9 +69,9 @@ run_seeds() {
   # shellcheck disable=SC2016
   for ((first = $1; first < $2; first += piece)); do
     range=$first..$((first + piece < $2 ? first + piece : $2))
-    printf "%s $range\n" "${modes[@]}"
-  done | LLVM_PROFILE_FILE=$out/runs/%m.profraw xargs -P "$jobs" -L 1 \
-    sh -c 'output=$("$0" "$@" 2>&1) || { echo "$output"; exit 255; }' "$sim"
+    printf "%s --seeds $range\n" "${modes[@]}"
+  done | RUNS=$out/runs LLVM_PROFILE_FILE=$out/runs/%m.profraw xargs -P "$jobs" -L 1 \
+    sh -c 'output=$("$0" search --jobs 1 --out "$RUNS/$$" "$@" 2>&1) || { echo "$output"; exit 255; }' "$sim"
 }
 
 # Writes the coverage so far, by line and by function.

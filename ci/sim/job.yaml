@@ -1,10 +1,11 @@
-# Runs a simulator campaign as a Kubernetes Indexed Job. Each pod runs one shard of the seeds, for about four hours at most.
+# Runs a search of the simulator as a Kubernetes Indexed Job. Each pod runs one shard, for about four hours at most.
 #   kubectl create configmap quorate-simulation --from-literal=repository=URL --from-literal=commit=REF \
 #     --from-literal=seeds=0..20000
 #   kubectl create -f ci/sim/job.yaml
-# A failed shard is not retried, because the same seed fails on every machine. The pod's log ends with the path of the
-# HTML report on the node, and the command that reproduces the failure. A pod is retried if it was evicted, or could not
-# fetch or build the code. It then resumes from the ledger on its node.
+# The results go to a PersistentVolumeClaim with the name quorate-simulation and the mode ReadWriteMany, which must exist.
+# The pod that finishes last merges all shards, so the end of its log has the verdict of the whole search.
+# A failed shard is not retried, because the same seed fails on every machine. A pod starts its shard again if it was
+# evicted, or could not fetch or build the code.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -36,9 +37,10 @@ spec:
           env:
             - name: SHARDS
               value: "8"
-            # Use the same path in the pod and on the node, because the log prints it.
-            - name: LEDGER
-              value: /var/lib/quorate-simulation
+            - name: JOB
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['batch.kubernetes.io/job-name']
             - name: CARGO_TARGET_DIR
               value: /work/target
           command: [bash, -euc]
@@ -47,7 +49,17 @@ spec:
               git clone "$repository" /work/quorate
               cd /work/quorate
               git checkout --detach "$commit"
-              exec ci/sim/campaign.sh "$seeds" --shard "$JOB_COMPLETION_INDEX/$SHARDS" --minutes 240 --ledger "$LEDGER"
+              QUORATE_COMMIT=$(git rev-parse HEAD) cargo build --locked --release -p quorate-sim --features marks
+              export PATH=$CARGO_TARGET_DIR/release:$PATH
+              mkdir -p "/results/$JOB/finished"
+              cd "/results/$JOB"
+              shard=$JOB_COMPLETION_INDEX status=0
+              quorate-sim search --seeds "$seeds" --minutes 240 --shard "$shard/$SHARDS" --out "shard-$shard" || status=$?
+              touch "finished/$shard"
+              if [ "$(ls finished | wc -l)" = "$SHARDS" ]; then
+                quorate-sim search --merge shard-* --out "merged-by-$shard"
+              fi
+              exit "$status"
           resources:
             requests:
               cpu: "2"
@@ -55,12 +67,11 @@ spec:
           volumeMounts:
             - name: work
               mountPath: /work
-            - name: ledger
-              mountPath: /var/lib/quorate-simulation
+            - name: results
+              mountPath: /results
       volumes:
         - name: work
           emptyDir: {}
-        - name: ledger
-          hostPath:
-            path: /var/lib/quorate-simulation
-            type: DirectoryOrCreate
+        - name: results
+          persistentVolumeClaim:
+            claimName: quorate-simulation

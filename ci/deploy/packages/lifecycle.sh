@@ -82,7 +82,7 @@ check_files() {
     expect "$shell's completion" --data-dir "$(complete_in $shell 'quorate --name a --data-d')"
     expect "$shell's completion" --retry-delay "$(complete_in $shell 'quorate gateway start --retry')"
     expect "$shell's completion" promote "$(complete_in $shell 'quoratectl member prom')"
-    expect "$shell's completion" --ledger "$(complete_in $shell 'quorate-sim campaign --ledg')"
+    expect "$shell's completion" --ledger "$(complete_in $shell 'quorate-sim mutants --ledg')"
   done
   echo "ok: $format: the unit, the manual, the man pages and the completions are valid"
 }

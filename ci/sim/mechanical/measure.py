@@ -13,6 +13,7 @@ import random
 import re
 import subprocess
 import sys
+import tempfile
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -30,7 +31,7 @@ LIMITS = ["prlimit", "--cpu=30", f"--data={4 << 30}", "--core=0"]
 class Run:
     arguments: list[str]
     failure: str | None
-    # The trace hash, or the whole output of a mode that prints none.
+    # The trace hash, or the whole output of a test, which has none.
     trace: str
     reached: set[int]
 
@@ -78,24 +79,27 @@ def build(sample: int, count: int, cargo_flags: list[str]) -> tuple[str, dict[in
 
 
 def commands(first: int, count: int) -> list[list[str]]:
-    """Returns the arguments of each run. One run in twenty uses each of the simulator's other modes."""
-    others = {5: "migration --seed {0}", 10: "liveness --seed {0}", 15: "failover {0}..{1}"}
+    """Returns the arguments of each run. One run in twenty uses each of the simulator's other kinds."""
+    others = {5: "migration --seed {0}", 10: "liveness --seed {0}", 15: "failover --seed {0}"}
     usual = "--scheduler queue --seed {0}"
-    return [others.get(seed % 20, usual).format(seed, seed + 1).split() for seed in range(first, first + count)]
+    return [others.get(seed % 20, usual).format(seed).split() for seed in range(first, first + count)]
 
 
 def component_commands(program: str, first: int, count: int) -> list[list[str]]:
     """Returns the arguments that run each component test with `count` seeds."""
-    catalogue = subprocess.check_output([program, "trial", "--list", "components"], text=True)
-    return [["trial", line.split()[1], f"{first}..{first + count}"] for line in catalogue.splitlines()]
+    catalogue = subprocess.check_output([program, "--list", "components"], text=True)
+    flags = ["--seeds", f"{first}..{first + count}", "--strict", "--jobs=1"]
+    return [["search", line.split()[1], *flags] for line in catalogue.splitlines()]
 
 
 def simulate(program: str, arguments: list[str], mutation: int | None) -> Run:
     environment = {**os.environ, "MUTATION": str(mutation)}
     command = [*LIMITS, program, *arguments]
-    result = subprocess.run(command, env=environment, capture_output=True, errors="replace", check=False)
+    # A search writes its results to the working directory.
+    with tempfile.TemporaryDirectory() as cwd:
+        result = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, errors="replace", check=False)
     trace = re.search(r"trace hash +(\w+)", result.stdout)
-    oracle = re.search(r"FAILED.*?\s([a-z0-9-]+): ", result.stdout, re.DOTALL)
+    oracle = re.search(r"(?:FAILED at .*\n|\npromise \()([a-z0-9-]+)", result.stdout)
     failure = None if result.returncode == 0 else oracle[1] if oracle else f"exit status {result.returncode}"
     reached = set(map(int, re.findall(r"reached mutation (\d+)", result.stderr)))
     return Run(arguments, failure, trace[1] if trace else result.stdout, reached)
