@@ -23,5 +23,5 @@ mod oracles;
 mod quorate;
 mod scene;
 
-pub use self::counts::{Count, Counts};
+pub(crate) use self::counts::{Count, Counts};
 pub(crate) use self::scene::Migration;

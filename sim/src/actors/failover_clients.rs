@@ -35,7 +35,7 @@ const FINISH_TIME_MAX: Nanos = 60 * SECOND;
 /// A deliberate mistake in the use of the policy, which shows that the oracles work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Flaw {
+pub(crate) enum Flaw {
     /// Every member that responds counts as current.
     TrustsConnections,
     /// Writes are repeated like reads.
@@ -45,13 +45,13 @@ pub enum Flaw {
 /// What the clients did in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Calls that succeeded.
-    pub calls: u64,
+    pub(crate) calls: u64,
     /// Attempts that the policy abandoned.
-    pub abandoned: u64,
+    pub(crate) abandoned: u64,
     /// Writes that ended with an unknown outcome.
-    pub unknown_writes: u64,
+    pub(crate) unknown_writes: u64,
 }
 
 impl std::ops::AddAssign for Counts {

@@ -15,17 +15,17 @@ macro_rules! situations {
         /// Something that at least one of 20 default seeds must reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
-        pub enum Situation {
+        pub(crate) enum Situation {
             $(#[doc = $label] $name,)*
         }
 
         impl Situation {
             /// All situations, in the order in which they are printed.
-            pub const ALL: &[Self] = &[$(Self::$name,)*];
+            pub(crate) const ALL: &[Self] = &[$(Self::$name,)*];
 
             /// Returns the description that summaries print.
             #[must_use]
-            pub fn label(self) -> &'static str {
+            pub(crate) fn label(self) -> &'static str {
                 match self {
                     $(Self::$name => $label,)*
                 }

@@ -5,17 +5,17 @@ macro_rules! counts {
         /// A situation that is counted.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
-        pub enum Count {
+        pub(crate) enum Count {
             $(#[doc = concat!("The number of ", $label, ".")] $variant,)+
         }
 
         impl Count {
             /// All situations, in the order of the summary.
-            pub const ALL: &[Self] = &[$(Self::$variant),+];
+            pub(crate) const ALL: &[Self] = &[$(Self::$variant),+];
 
             /// Returns the name in the summary.
             #[must_use]
-            pub fn label(self) -> &'static str {
+            pub(crate) fn label(self) -> &'static str {
                 match self {
                     $(Self::$variant => $label,)+
                 }
@@ -54,12 +54,12 @@ counts! {
 
 /// The number of times that each [`Count`] was reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts([u64; Count::ALL.len()]);
+pub(crate) struct Counts([u64; Count::ALL.len()]);
 
 impl Counts {
     /// Returns one number.
     #[must_use]
-    pub fn get(&self, count: Count) -> u64 {
+    pub(crate) fn get(&self, count: Count) -> u64 {
         self.0[count as usize]
     }
 

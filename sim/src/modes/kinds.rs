@@ -8,8 +8,8 @@ use super::report::{Recording, Report};
 use super::{failover, liveness};
 use crate::components::Body::Plain;
 use crate::components::{COMPONENTS, Test};
-use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::oracles::Verdict;
+use crate::oracles::panics::{catch_panic, on_own_thread};
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::{self, Choices, Setup};
 
@@ -116,11 +116,6 @@ impl Kind {
     /// Whether a run has events, and therefore a trace hash, a log and a timeline.
     pub(crate) fn has_trace(&self) -> bool {
         matches!(self.body, Body::Planned { .. } | Body::Driven(_))
-    }
-
-    /// Whether a run has a schedule.
-    pub(crate) fn has_schedule(&self) -> bool {
-        matches!(self.body, Body::Planned { .. })
     }
 
     /// Returns the arguments of [`Setup::generate`] for `seed`, or `None` if the kind has no schedule.

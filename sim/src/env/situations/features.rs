@@ -31,7 +31,7 @@ const FEATURES: &[Situation] = {
 
 impl Situation {
     /// Returns the pairs of features that can be active in one run.
-    pub fn pairs() -> impl Iterator<Item = [Self; 2]> {
+    pub(crate) fn pairs() -> impl Iterator<Item = [Self; 2]> {
         let with_later =
             |(position, one): (usize, &'static Self)| FEATURES[position + 1..].iter().map(|other| [*one, *other]);
         FEATURES
