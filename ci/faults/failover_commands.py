@@ -78,7 +78,7 @@ DIRECT = [
     [Step("migrate status", "{victim}", (0, 1, 2))],
     [Step("upgrade finalize", "Nothing to finalize|does not report its feature level", EACH)],
     [Step(f"archive {job}", "without --archive|runs etcd", (1,)) for job in ("base", "expire")],
-    [Step("archive end-encryption", "not encrypted|runs etcd|until the upgrade is finalized", EACH)],
+    [Step("archive end-encryption", "not encrypted|runs etcd|until all members are running and upgraded", EACH)],
     [Step("v2 cluster-health", "got healthy result from {good}", (5,))],
     [
         Step("compaction --physical 2", "compacted"),

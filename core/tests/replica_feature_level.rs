@@ -1,11 +1,12 @@
 //! Tests when and how far the leader raises the cluster's feature level when the replicas run different builds.
 
 use quorate_core::command::Command;
+use quorate_core::entry::BASELINE;
 use quorate_core::error::Error;
 use quorate_core::replica::Config;
 use quorate_core::replica::io::Request;
 use quorate_core::request::{Member as Info, MemberChange};
-use quorate_core::{FeatureLevel, Incarnation, NodeId};
+use quorate_core::{FeatureLevel, Incarnation, NodeId, v2};
 
 use crate::support::{self, Cluster, MILLI, command, put, record};
 
@@ -22,17 +23,34 @@ fn cluster(levels: [u32; 3]) -> Cluster {
     Cluster::with(3, |id| config(id, levels[usize::try_from(id).unwrap() - 1]))
 }
 
-/// A cluster at level 1 whose members have been upgraded to support these levels.
+/// The level of the oldest supported release, and of the next two.
+const BASE: u32 = BASELINE.0;
+const NEXT: u32 = BASE + 1;
+const LATER: u32 = BASE + 2;
+
+/// A cluster at the baseline whose members have been upgraded to support these levels.
 fn upgraded(levels: [u32; 3]) -> Cluster {
-    let mut cluster = cluster([1; 3]).elected();
+    let mut cluster = cluster([BASE; 3]).elected();
     (1..).zip(levels).for_each(|(id, level)| cluster.install(NodeId(id), level));
-    assert_eq!(cluster.levels(), [1; 3], "an upgrade alone raises nothing");
+    assert_eq!(cluster.levels(), [BASE; 3], "an upgrade alone raises nothing");
     cluster
 }
 
-/// A put that needs level 2.
-fn long() -> Request {
-    put("k", vec![7; 61 << 20])
+/// A cluster at `level` whose members support [`NEXT`]. Member 3 has been cut off since before its upgrade.
+fn below_baseline(level: u32) -> Cluster {
+    let mut cluster = cluster([level; 3]).elected();
+    [1, 2].into_iter().for_each(|id| cluster.install(NodeId(id), NEXT));
+    assert_eq!(cluster.levels(), [level; 3], "member 3 is too old");
+    cluster.cut_off.insert(NodeId(3));
+    cluster.install(NodeId(3), NEXT);
+    cluster
+}
+
+/// A v2 write with a value of this size. It needs level 4.
+fn v2_write(bytes: usize) -> Request {
+    let write =
+        v2::Write { path: v2::Path::parse("/k").unwrap(), value: "v".repeat(bytes).into(), ..v2::Write::default() };
+    Request::Command(v2::Command::Write(write).into())
 }
 
 fn finalize(level: u32) -> Request {
@@ -89,15 +107,41 @@ fn the_level_stays_while_it_is_unknown_what_a_member_supports() {
 }
 
 #[test]
-fn commands_that_older_members_cannot_pass_on_need_level_2() {
-    for levels in [[1, 2, 2], [2; 3]] {
-        let mut cluster = cluster(levels).elected();
-        let asked = cluster.follower();
-        let id = cluster.ask(asked, long());
-        cluster.run(5000 * MILLI);
-        let answer = cluster.answer(id).expect("answered").as_ref().map(|_| ());
-        assert_eq!(answer, if levels[0] == 2 { Ok(()) } else { Err(&Error::RequestTooLarge) });
+fn an_old_cluster_rises_to_the_baseline_and_no_further_once_all_members_report() {
+    for level in [1, 4, 8] {
+        let mut cluster = below_baseline(level);
+        for request in [put("k", "v"), Request::ReadIndex] {
+            assert_eq!(cluster.result(cluster.follower(), request), Ok(()));
+        }
+        assert_eq!(cluster.levels(), [level; 2], "member 3 is down");
+        cluster.cut_off.clear();
+        cluster.run(20_000 * MILLI);
+        assert_eq!(cluster.levels(), [BASE; 3]);
     }
+}
+
+#[test]
+fn removing_a_member_that_stays_down_lets_the_level_rise_to_the_baseline() {
+    let mut cluster = below_baseline(8);
+    cluster.change(MemberChange::Remove { id: NodeId(3), strict: false });
+    assert_eq!(cluster.levels(), [BASE; 2]);
+}
+
+#[test]
+fn a_write_waits_for_the_baseline_and_is_refused_while_a_member_is_down() {
+    let mut cluster = below_baseline(1);
+    let asked = cluster.follower();
+    assert_eq!(cluster.result(asked, v2_write(1)), Err(Error::FeatureLevelTooLow));
+    let id = cluster.ask(asked, v2_write(1));
+    cluster.cut_off.clear();
+    cluster.run(5000 * MILLI);
+    assert!(matches!(cluster.answer(id), Some(Ok(_))), "{:?}", cluster.answer(id));
+}
+
+#[test]
+fn a_long_command_needs_no_level() {
+    let mut cluster = below_baseline(1);
+    assert_eq!(cluster.result(cluster.follower(), put("k", vec![7; 61 << 20])), Ok(()));
 }
 
 #[test]
@@ -119,50 +163,41 @@ fn learners_limit_the_level_and_removed_members_do_not() {
 #[test]
 fn finalizing_on_any_member_raises_the_level_once() {
     for asked in [1, 2, 3].map(NodeId) {
-        let mut cluster = upgraded([4; 3]);
+        let mut cluster = upgraded([LATER; 3]);
         let before = cluster[asked].replica.applied_index();
-        for level in [4, 4, 2] {
+        for level in [LATER, LATER, NEXT] {
             assert_eq!(cluster.result(asked, finalize(level)), Ok(()));
-            assert_eq!(cluster.levels(), [4; 3]);
+            assert_eq!(cluster.levels(), [LATER; 3]);
         }
-        assert_eq!(cluster.result(asked, finalize(5)), Err(Error::FeatureLevelTooLow));
+        assert_eq!(cluster.result(asked, finalize(LATER + 1)), Err(Error::FeatureLevelTooLow));
         assert_eq!(cluster[asked].replica.applied_index(), before.next());
     }
 }
 
 #[test]
-fn a_write_raises_the_level_only_as_far_as_it_needs() {
-    let mut cluster = upgraded([4; 3]);
-    for (request, level) in [(put("k", "v"), 1), (long(), 2)] {
-        assert_eq!(cluster.result(cluster.follower(), request), Ok(()));
-        assert_eq!(cluster.levels(), [level; 3]);
-    }
-}
-
-#[test]
 fn a_refused_finalization_does_not_take_effect_later() {
-    let mut cluster = upgraded([4; 3]);
+    let mut cluster = upgraded([LATER; 3]);
     let old = cluster.follower();
-    cluster.install(old, 3);
-    assert_eq!(cluster.result(cluster.leader(), finalize(4)), Err(Error::FeatureLevelTooLow));
-    cluster.install(old, 4);
-    assert_eq!(cluster.levels(), [1; 3]);
+    cluster.install(old, NEXT);
+    assert_eq!(cluster.result(cluster.leader(), finalize(LATER)), Err(Error::FeatureLevelTooLow));
+    cluster.install(old, LATER);
+    assert_eq!(cluster.levels(), [BASE; 3]);
 }
 
 #[test]
 fn a_member_that_has_just_stopped_prevents_a_raise() {
-    let mut cluster = upgraded([4; 3]);
+    let mut cluster = upgraded([LATER; 3]);
     let stopped = cluster.follower();
     cluster.cut_off.insert(stopped);
-    assert_eq!(cluster.result(cluster.leader(), finalize(4)), Err(Error::FeatureLevelTooLow));
-    assert_eq!(cluster.result(stopped, finalize(4)), Err(Error::NoLeader));
-    assert_eq!(cluster.levels(), [1; 2]);
+    assert_eq!(cluster.result(cluster.leader(), finalize(LATER)), Err(Error::FeatureLevelTooLow));
+    assert_eq!(cluster.result(stopped, finalize(LATER)), Err(Error::NoLeader));
+    assert_eq!(cluster.levels(), [BASE; 2]);
 }
 
 #[test]
 fn the_size_of_the_requests_that_wait_for_a_level_is_limited() {
-    let (mut cluster, asked) = (upgraded([4, 4, 1]), NodeId(1));
-    let ids = cluster.ask_all(asked, vec![long(); 3]);
+    let (mut cluster, asked) = (below_baseline(1), NodeId(1));
+    let ids = cluster.ask_all(asked, vec![v2_write(61 << 20); 3]);
     assert_eq!(cluster.answer(ids[1]), None);
     assert_eq!(cluster.answer(ids[2]), Some(&Err(Error::TooManyRequests)));
 }

@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_api::etcdserverpb as pb;
+use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest};
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Origin};
-use quorate_core::entry::{Entry, FEATURE_LEVEL, Payload, Record, Recovered};
+use quorate_core::entry::{BASELINE, Entry, FEATURE_LEVEL, Payload, Record, Recovered};
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::{BootId, FeatureLevel, watch};
@@ -25,6 +25,15 @@ use crate::process::{Node, cluster, unpack};
 pub(crate) async fn active_level(node: &Node) -> u32 {
     node.catch_up().await;
     unary(node.channel().await, "", LevelsRequest {}).await.unwrap().active
+}
+
+/// Waits until the cluster of `node` has risen to the baseline.
+pub(crate) async fn wait_for_baseline(node: &Node) {
+    let until = Instant::now() + Duration::from_secs(30);
+    while active_level(node).await < BASELINE.0 {
+        assert!(Instant::now() < until, "the feature level has not risen:\n{}", node.log());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// Asks `node` to raise the cluster to this build's level.
@@ -143,33 +152,31 @@ fn a_member_that_is_too_old_for_its_log_stops_and_one_too_old_for_its_state_does
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_v2_write_raises_the_level_and_a_v2_read_does_not() {
+async fn a_directory_of_the_first_release_rises_to_the_baseline_by_itself() {
     let folder = tempfile::tempdir().unwrap();
     let node = forced_from_level_1(&folder, &["--enable-v2"]);
-    assert_eq!(crate::v2::keys(&node, "GET /k?quorum=true", "")["errorCode"], 100);
-    assert_eq!(active_level(&node).await, 1);
+    wait_for_baseline(&node).await;
+    assert_eq!(active_level(&node).await, BASELINE.0);
     assert_eq!(crate::v2::keys(&node, "PUT /k", "value=v")["node"]["value"], "v");
-    assert_eq!(active_level(&node).await, 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: writes 61 MiB"]
-async fn only_authorized_requests_raise_the_level() {
+async fn a_peer_that_expects_the_keep_alives_of_an_unsupported_release_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    // The election timeout extends the request timeout, which the put could exceed on a busy machine.
-    let node = forced_from_level_1(&folder, &["--max-request-bytes=100000000", "--election-timeout=50000"]);
-    let channel = node.channel().await;
-    unary(channel.clone(), "", pb::AuthUserDeleteRequest { name: "root".into() }).await.unwrap();
-    secured(std::slice::from_ref(&node)).await;
-    let (reader, writer) = (token(&node, "reader").await.unwrap(), token(&node, "writer").await.unwrap());
-    let level = async || unary(channel.clone(), &reader, LevelsRequest {}).await.unwrap().active;
-    let huge = pb::PutRequest { key: "b".into(), value: vec![7; 61 << 20].into(), ..Default::default() };
+    let mut node = cluster(folder.path(), 1).remove(0);
+    node.start_and_wait();
+    let mut request = tonic::Request::new(tokio_stream::empty());
+    request.metadata_mut().insert("quorate-duplex", "1".parse().unwrap());
+    let refusal = PeerClient::connect(node.peer_url()).await.unwrap().exchange(request).await.unwrap_err();
+    assert!(refusal.message().contains("all members must run 0.4.0 or later"), "{refusal}");
+}
 
-    assert_eq!(unary(channel.clone(), &reader, huge.clone()).await.unwrap_err().code(), tonic::Code::PermissionDenied);
-    assert_eq!(finalize(&node, &writer).await, Err(tonic::Code::PermissionDenied));
-    assert_eq!(level().await, 1);
-    unary(channel.clone(), &writer, huge).await.unwrap();
-    assert_eq!(level().await, 2);
+#[tokio::test(flavor = "multi_thread")]
+async fn only_root_may_finalize_an_upgrade() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = cluster(folder.path(), 1).remove(0);
+    node.start_and_wait();
+    secured(std::slice::from_ref(&node)).await;
+    assert_eq!(finalize(&node, &token(&node, "writer").await.unwrap()).await, Err(tonic::Code::PermissionDenied));
     finalize(&node, &token(&node, "root").await.unwrap()).await.unwrap();
-    assert_eq!(level().await, FEATURE_LEVEL.0);
 }

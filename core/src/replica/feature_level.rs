@@ -1,8 +1,8 @@
 //! Raising the cluster's feature level, which enables the operations of newer builds.
 //!
-//! No member proposes an operation above the active level, so members of different builds work together. A raise locks
-//! older builds out for good, so the leader proposes one only for a new cluster, or if a member asks for it on behalf of
-//! a client (see [`parked`]). Members report their highest supported level in heartbeat replies.
+//! No member proposes an operation above the active level, so members of different builds work together. Members report
+//! their highest supported level in heartbeat replies. A raise locks older builds out for good, so the leader proposes one
+//! by itself only for a new cluster, or to reach the [`BASELINE`]. Any other raise needs a request (see [`parked`]).
 //!
 //! A member that does not support the new level stops before it applies that entry (see [`crate::store::TooNew`]). This
 //! happens if an older build is added or reinstalled after the leader's check.
@@ -15,8 +15,8 @@ use alloc::vec::Vec;
 use self::parked::Parked;
 use super::Replica;
 use super::io::Output;
-use crate::auth::Author;
 use crate::command::Command;
+use crate::entry::BASELINE;
 use crate::error::Error;
 use crate::format::codec;
 use crate::operation::{Operation, Proposal};
@@ -25,34 +25,15 @@ use crate::{Blob, FeatureLevel, Instant, Term};
 /// The level of a cluster that was just created, restored or migrated from etcd. In every release, a cluster leaves
 /// this level as soon as all its members run, so there is nothing to roll back to.
 const NEW_CLUSTER: FeatureLevel = FeatureLevel(0);
-/// The lowest feature level at which an encoded proposal may be larger than [`SHORT_BYTES_MAX`].
-const LONG_COMMANDS: FeatureLevel = FeatureLevel(2);
-/// The lowest feature level at which all members understand [`super::PeerMessage::FollowersReadIndex`].
-const FOLLOWERS_READ_INDEX: FeatureLevel = FeatureLevel(3);
-/// The lowest feature level at which all members understand [`super::PeerMessage::Offer`].
-const OFFERS: FeatureLevel = FeatureLevel(5);
-/// The lowest feature level at which all members understand [`super::PeerMessage::Poll`].
-const POLLS: FeatureLevel = FeatureLevel(8);
-/// The lowest feature level at which all members understand [`super::PeerMessage::Priority`].
-const PRIORITIES: FeatureLevel = FeatureLevel(8);
-/// The highest level that a client's write can activate. Levels are cumulative, so this must stay below any level that
-/// only the operator may activate, such as one that changes the storage format.
-const ON_DEMAND_MAX: FeatureLevel = FeatureLevel(4);
-
-/// The largest encoded proposal that members without [`LONG_COMMANDS`] support can send to each other. A client request
-/// of 24 MiB never exceeds this size when encoded.
+/// An encoded proposal of up to this size is within the memory limit of [`codec::decode`], whatever it contains.
 const SHORT_BYTES_MAX: usize = 60 << 20;
-/// An upper bound for the encoded size of a proposal's provenance.
-const PROVENANCE_BYTES_MAX: usize = 32;
 
 impl Operation {
-    /// Returns the level to which a cluster at level `active` must rise for this request of `author`, if any.
+    /// Returns the level to which a cluster at level `active` must rise for this operation, if any.
     #[must_use]
-    pub fn missing_level(&self, author: &Author, active: FeatureLevel) -> Option<FeatureLevel> {
-        let is_long = || codec::encoded_len(&(self, author)) + PROVENANCE_BYTES_MAX > SHORT_BYTES_MAX;
+    pub fn missing_level(&self, active: FeatureLevel) -> Option<FeatureLevel> {
         let needed = match self {
             Self::V3(Command::RaiseFeatureLevel(level)) => *level,
-            _ if active < LONG_COMMANDS && is_long() => self.level().max(LONG_COMMANDS),
             _ => self.level(),
         };
         (needed > active).then_some(needed)
@@ -118,24 +99,12 @@ impl ClusterLevel {
         self.active
     }
 
-    /// Returns whether every member understands [`super::PeerMessage::FollowersReadIndex`].
-    pub(super) fn has_followers_read_index(&self) -> bool {
-        self.active >= FOLLOWERS_READ_INDEX
-    }
-
-    /// Returns whether this member may send [`super::PeerMessage::Offer`].
-    pub(super) fn has_offers(&self) -> bool {
-        self.active >= OFFERS
-    }
-
-    /// Returns whether this member may send [`super::PeerMessage::Poll`].
-    pub(super) fn has_polls(&self) -> bool {
-        self.active >= POLLS
-    }
-
-    /// Returns whether this member may send [`super::PeerMessage::Priority`].
-    pub(super) fn has_priorities(&self) -> bool {
-        self.active >= PRIORITIES
+    /// Returns whether this member may send offers, polls, priorities and [`super::PeerMessage::FollowersReadIndex`].
+    ///
+    /// It must handle these messages at any level, because a member of 0.4.0 sends them at some lower levels, and any
+    /// member may have applied the raise first.
+    pub(super) fn has_baseline(&self) -> bool {
+        self.active >= BASELINE
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -152,7 +121,7 @@ impl Replica {
         }
     }
 
-    /// Proposes to raise the feature level, if that is wanted and all members support it.
+    /// Proposes to raise the feature level, if all members support a level that is due or wanted.
     ///
     /// Proposes nothing unless this member is the leader and has applied an entry of its own term. Only then does it know
     /// the active level, because it has applied every raise by earlier leaders.
@@ -163,14 +132,22 @@ impl Replica {
             return;
         }
         let current = self.level.proposed.filter(|(at, _)| *at == term).map_or(self.level.active, |(_, level)| level);
-        let target =
-            if current == NEW_CLUSTER { self.raft.feature_level_supported_by_all() } else { self.confirmed_level() };
+        let target = self.due_level(current).max(self.confirmed_level());
         if let Some(level) = target.filter(|level| *level > current)
             && self.propose_here(Command::RaiseFeatureLevel(level), out)
         {
             reach!(LevelRaised);
             self.level.proposed = Some((term, level));
         }
+    }
+
+    /// Returns the level to which a cluster at level `current` rises without a request, if all members support it.
+    fn due_level(&self, current: FeatureLevel) -> Option<FeatureLevel> {
+        if current >= BASELINE {
+            return None;
+        }
+        let supported = self.raft.feature_level_supported_by_all()?;
+        if current == NEW_CLUSTER { Some(supported) } else { (supported >= BASELINE).then_some(BASELINE) }
     }
 
     /// Returns the highest wanted level for which all members have reported their support since the request.

@@ -43,7 +43,7 @@ impl Replica {
     pub(super) fn offer_synced_writes(&mut self, out: &mut Vec<Output>) {
         let Some(leading) = &mut self.leading else { return };
         let (mut unsynced, durable) = (core::mem::take(&mut leading.unsynced), self.raft.durable());
-        if !self.level.has_offers() || self.proposals.is_saturated {
+        if !self.level.has_baseline() || self.proposals.is_saturated {
             return;
         }
         for (&to, writes) in unsynced.0.iter_mut().filter(|(_, writes)| writes.first <= durable) {

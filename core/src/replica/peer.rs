@@ -113,7 +113,7 @@ pub enum PeerMessage {
     SpaceReport(SpaceReport),
     /// Tells a follower whether a quorum has room.
     SpaceVerdict(SpaceVerdict),
-    /// Lets a follower commit entries before the leader does. It needs feature level 5.
+    /// Lets a follower commit entries before the leader does.
     Offer {
         /// The entries and the receiver.
         offer: raft::offer::Offer,
@@ -126,9 +126,9 @@ pub enum PeerMessage {
     Turn(super::turn::TurnMessage),
     /// Asks for a snapshot or for the size of the leader's index, or reports that size.
     Index(super::space::IndexMessage),
-    /// Confirms a follower's reads in one round trip. It needs feature level 8.
+    /// Confirms a follower's reads in one round trip.
     Poll(super::poll::PollMessage),
-    /// Moves the leadership to a higher priority. It needs feature level 8.
+    /// Moves the leadership to a higher priority.
     Priority(super::priority::PriorityMessage),
     /// Tells the voters that their leader hands over because its links cannot carry the writes.
     Choked {

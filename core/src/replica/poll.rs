@@ -79,7 +79,7 @@ impl Replica {
     /// Sends request `read`, which has `count` new reads, as a poll. Returns false if the caller must ask `leader` instead.
     pub(super) fn start_poll(&mut self, leader: NodeId, read: u64, count: usize, out: &mut Vec<Output>) -> bool {
         let voters = &self.status.config.voters;
-        if voters.len() < VOTERS_MIN || !self.level.has_polls() {
+        if voters.len() < VOTERS_MIN || !self.level.has_baseline() {
             return false;
         }
         // Under a heavy load, heartbeat rounds are cheaper, because all followers share them.

@@ -102,7 +102,7 @@ impl Replica {
             (self.candidacy.fit, self.candidacy.linked) = (None, None);
         } else if let Some(to) = self.remote_leader()
             && let Some(volunteer) = self.candidacy.pass(self.now, linked, self.config.raft.election_timeout)
-            && self.level.has_priorities()
+            && self.level.has_baseline()
         {
             out.push(Output::Send { to, message: PeerMessage::Priority(PriorityMessage::Volunteer(volunteer)) });
         }

@@ -407,7 +407,7 @@ impl Replica {
             }
             *lease = self.complete_lease(*lease);
         }
-        match operation.missing_level(&author, self.level.active()) {
+        match operation.missing_level(self.level.active()) {
             Some(level) => self.park(ClientWrite::new(id, author, operation), level, out),
             None => self.admit(ClientWrite::new(id, author, operation), out),
         }

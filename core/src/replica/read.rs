@@ -266,7 +266,7 @@ impl Replica {
             Some(to) => {
                 let (boot_id, identity) = (self.config.boot_id, self.raft.identity());
                 let is_normal = identity.recovery_state == RecoveryState::Normal;
-                let message = if is_normal && self.level.has_followers_read_index() {
+                let message = if is_normal && self.level.has_baseline() {
                     let (term, incarnation) = (self.raft.status().term, identity.incarnation);
                     PeerMessage::FollowersReadIndex { read, boot_id, term, incarnation }
                 } else {

@@ -100,7 +100,9 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/leader-request": policy => Plain(waits::leader_requests),
     /// Changes are checked against current records, also on a member that lags.
     "protocol/member-change" => Plain(members::change),
-    /// An upgraded cluster raises its level on demand, if all members answer within an election timeout and the same
+    /// An old cluster rises to the baseline, and no further, once its last member is upgraded.
+    "protocol/baseline" => Plain(members::baseline),
+    /// An upgraded cluster raises its level on request, if all members answer within an election timeout and the same
     /// term.
     "protocol/upgrade" => Plain(members::upgrade),
     /// The statistics count the appends and their answers.

@@ -3,6 +3,7 @@
 use quorate_core::FeatureLevel;
 use quorate_core::auth::Author;
 use quorate_core::command::Command;
+use quorate_core::entry::BASELINE;
 use quorate_core::replica::io::Request;
 
 use crate::devices::time::Nanos;
@@ -49,8 +50,8 @@ pub(super) fn install(
     true
 }
 
-/// Whether every member will support the cluster's feature level after this machine gets a build of `level`. On request,
-/// the cluster's level may rise to the lowest level that any machine has advertised. No member downgrades while
+/// Whether every member will support the cluster's feature level after this machine gets a build of `level`.
+/// The cluster's level may rise to the lowest level that any machine has advertised. No member downgrades while
 /// the membership changes, because the member that holds the level down may be removed.
 fn is_held_down(env: &Env, member: usize, level: FeatureLevel) -> bool {
     if env.setup.churn.is_some() && level < env.machines[member].supported_level {
@@ -65,13 +66,14 @@ fn is_held_down(env: &Env, member: usize, level: FeatureLevel) -> bool {
 }
 
 /// Asks `member` to finalize the upgrade to its own build. In a healed cluster, all members are asked in turn, so the level
-/// must reach that of the oldest build.
+/// must reach that of the oldest build. They are not asked for the baseline, which the cluster must reach by itself.
 pub(crate) fn finalize(env: &mut Env, oracles: &mut Oracles, now: Nanos, member: usize) {
     let level = env.machines[member].supported_level;
     // A removed member that has not learned of its removal still runs, but the operator does not wait for its upgrade.
     let is_ready =
         |it: &Machine| level <= it.supported_level || it.id.is_some_and(|id| oracles.membership.is_removed(id));
-    let is_due = !env.is_healed || env.members().into_iter().all(|other| is_ready(&env.machines[other]));
+    let is_due =
+        !env.is_healed || (level != BASELINE && env.members().into_iter().all(|other| is_ready(&env.machines[other])));
     if is_due && level > oracles.level.committed() {
         env.trace.event(now, Kind::Fault, member, level.0.into(), &[], || format!("finalizes feature level {level}"));
         oracles.level.observe_request(level);

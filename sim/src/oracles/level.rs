@@ -2,16 +2,17 @@
 //! - The level depends only on the log, and every state that a member publishes has the correct level.
 //! - The level never decreases. It never exceeds the level that any current member, including learners, supported at
 //!   its last start. Therefore only a removed member can be forced to stop because its build is too old.
-//! - After a new cluster's first raise, the level rises only to a level that a write or the operator has asked for.
+//! - After a new cluster's first raise, the level rises only to the baseline, or to a level that a write or the operator
+//!   has asked for.
 //! - The log has no v2 command before the level that introduced them.
 //!
-//! `oracles/liveness.rs` checks that, after the faults end, finalizing raises the level to the highest one that all
-//! members support.
+//! `oracles/liveness.rs` checks that, after the faults end, the level rises to the highest one that all members
+//! support. If that is the baseline, the operator does not finalize.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::command::Command;
-use quorate_core::entry::{Entry, Payload};
+use quorate_core::entry::{BASELINE, Entry, Payload};
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::{FeatureLevel, LogIndex, NodeId};
@@ -69,12 +70,13 @@ impl Level {
 
     /// Returns whether the cluster has no reason so far to exceed `level`, whichever builds its members run.
     pub(crate) fn allows_rollback_to(&self, level: FeatureLevel) -> bool {
-        self.times_raised() > 0 && self.committed() <= level && self.requested.last().is_none_or(|last| *last <= level)
+        let due = self.requested.last().map_or(BASELINE, |last| BASELINE.max(*last));
+        self.times_raised() > 0 && self.committed() <= level && due <= level
     }
 
-    /// Checks that every raise except a new cluster's first was requested.
+    /// Checks that every raise was requested, except a new cluster's first and the one to the baseline.
     pub(crate) fn check_requested(&self) -> Verdict {
-        match self.versions.iter().skip(2).find(|(_, level)| !self.requested.contains(level)) {
+        match self.versions.iter().skip(2).find(|(_, level)| *level != BASELINE && !self.requested.contains(level)) {
             Some((index, level)) => {
                 Err(Oracle::Level
                     .violation(format!("index {index} raises the feature level to {level} without a request")))
@@ -213,6 +215,16 @@ mod tests {
         assert!(level.check_requested().is_err());
         level.observe_request(FeatureLevel(2));
         level.check_requested().unwrap();
+    }
+
+    #[test]
+    fn the_baseline_needs_no_request_but_a_higher_level_does() {
+        for (raised, is_allowed) in [(BASELINE.0, true), (BASELINE.0 + 1, false)] {
+            let mut level = Level::new([NodeId(1)].into_iter());
+            level.observe_start(NodeId(1), BASELINE.next());
+            level.check_commit(&[raise(1, 4), raise(2, raised)]).unwrap();
+            assert_eq!(level.check_requested().is_ok(), is_allowed);
+        }
     }
 
     #[test]

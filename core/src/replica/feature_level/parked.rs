@@ -1,15 +1,14 @@
 //! Client requests that wait for a higher feature level.
 //!
 //! The member asks the leader for that level, and resumes the requests once it has applied the raise. The leader sends no
-//! reply, and one of release 0.1.0 cannot read the message. So a request is refused if the level has not risen within half
-//! of the request timeout.
+//! reply, so a request is refused if the level has not risen within half of the request timeout. Only the operator's
+//! request to finalize an upgrade may ask for a level above the [`BASELINE`].
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::ON_DEMAND_MAX;
+use crate::entry::BASELINE;
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::replica::client_write::ClientWrite;
 use crate::replica::io::Output;
 use crate::replica::queue::{Queue, WAITING_BYTES_MAX, Write};
@@ -47,9 +46,9 @@ impl Parked {
 impl Replica {
     /// Holds a client's request until the cluster has risen to `level`, or refuses it if that cannot happen.
     pub(in crate::replica) fn park(&mut self, write: ClientWrite, level: FeatureLevel, out: &mut Vec<Output>) {
-        let may_raise = write.operation().finalizes_upgrade() || level <= ON_DEMAND_MAX;
+        let may_raise = write.operation().finalizes_upgrade() || level <= BASELINE;
         if !may_raise || level > self.config.raft.feature_level_max || self.follows_etcd() {
-            return self.respond(write.id(), Err(refusal(write.operation(), level)), out);
+            return self.respond(write.id(), Err(Error::FeatureLevelTooLow), out);
         }
         let (now, pause) = (self.now, self.config.read_retry);
         let parked =
@@ -73,8 +72,7 @@ impl Replica {
                 if is_active && self.waiting.contains(id) {
                     self.admit(write, out);
                 } else {
-                    let error =
-                        if self.status.leader.is_some() { refusal(write.operation(), level) } else { Error::NoLeader };
+                    let error = if self.status.leader.is_some() { Error::FeatureLevelTooLow } else { Error::NoLeader };
                     self.respond(id, Err(error), out);
                 }
             }
@@ -98,10 +96,4 @@ impl Replica {
             (parked.ask_at, parked.pause) = (self.now, self.config.read_retry);
         }
     }
-}
-
-/// Returns the error for an operation that cannot get the missing `level`.
-fn refusal(operation: &Operation, level: FeatureLevel) -> Error {
-    let is_for_size = level > operation.level() && !operation.finalizes_upgrade();
-    if is_for_size { Error::RequestTooLarge } else { Error::FeatureLevelTooLow }
 }

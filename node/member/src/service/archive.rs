@@ -49,7 +49,7 @@ impl Method for EndEncryptionRequest {
 
     fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
         if state.view.feature_level() < LEVEL {
-            let text = "each leader follows its own --archive-recipients until the upgrade is finalized";
+            let text = "each leader follows its own --archive-recipients until all members are running and upgraded";
             return Err(Status::new(Code::FailedPrecondition, text));
         }
         Ok((Some(Request::Command(Command::EndEncryption.into())), ()))

@@ -130,7 +130,7 @@ impl Authorization {
             return io::Next::Request(Request::ReadIndex); // The state that is read authorizes the caller.
         }
         match authorizer.authorize(self.request.as_ref()) {
-            Ok(author) if !self.needs_current_state(&author, authorizer.view) => self.authorized(author),
+            Ok(author) if !self.needs_current_state(authorizer.view) => self.authorized(author),
             _ => {
                 self.awaited = Awaited::Confirmation;
                 io::Next::Request(Request::ReadIndex)
@@ -190,13 +190,13 @@ impl Authorization {
     /// Returns whether an outdated state must not allow the request, because the check at apply time is not enough:
     /// - The feature level is raised before the command is applied, and that cannot be undone.
     /// - For an administrative command, that check looks only at the author's roles, and misses a password change.
-    fn needs_current_state(&self, author: &Author, view: &View) -> bool {
+    fn needs_current_state(&self, view: &View) -> bool {
         use Command::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
         let Some(Request::Command(operation)) = &self.request else { return false };
         let is_for_keys =
             matches!(operation, Operation::V3(Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_)));
         let is_administrative = view.auth().is_enabled() && !is_for_keys;
-        is_administrative || operation.missing_level(author, view.feature_level()).is_some()
+        is_administrative || operation.missing_level(view.feature_level()).is_some()
     }
 
     fn authorized(&mut self, author: Author) -> io::Next {

@@ -1,6 +1,7 @@
 //! Changes of members, feature levels and the statistics of replication.
 
 use quorate_core::command::Command;
+use quorate_core::entry::BASELINE;
 use quorate_core::error::Error;
 use quorate_core::raft::Body;
 use quorate_core::replica::PeerMessage;
@@ -86,32 +87,50 @@ pub(super) fn strict_change(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
-/// An upgraded cluster raises its level on demand, if all members answer within an election timeout and the same term.
-pub(super) fn upgrade(rng: &mut Rng) -> Outcome {
+/// An old cluster rises to the baseline once its last member is upgraded, and a write may wait for that.
+pub(super) fn baseline(rng: &mut Rng) -> Outcome {
     let old_level = FeatureLevel(v2::LEVEL.0 - 1);
     let mut cluster = Cluster::elect(3, SECOND, rng, |member, it| {
-        it.raft.feature_level_max = if member == THREE { old_level } else { v2::LEVEL };
+        it.raft.feature_level_max = if member == THREE { old_level } else { BASELINE.next() };
     });
-    cluster[THREE].config.raft.feature_level_max = v2::LEVEL;
+    cluster.cut_off.insert(THREE);
+    cluster[THREE].config.raft.feature_level_max = BASELINE.next();
+    cluster.restart(THREE);
+    cluster.run(2 * SECOND);
+    let request = cluster.request(any_member(rng, 2), Request::Command(v2_command()));
+    same!("the level while a member is down", cluster[ONE].store.feature_level(), old_level);
+    cluster.cut_off.clear();
+    cluster.run(SECOND / 2);
+    same!("the level once all members have reported", cluster[ONE].store.feature_level(), BASELINE);
+    same!("a write that has waited for the level", cluster.outcome(request), Some(Ok(())));
+    Ok(())
+}
+
+/// An upgraded cluster raises its level on request, if all members answer within an election timeout and the same term.
+pub(super) fn upgrade(rng: &mut Rng) -> Outcome {
+    let new_level = BASELINE.next();
+    let mut cluster = Cluster::elect(3, SECOND, rng, |member, it| {
+        it.raft.feature_level_max = if member == THREE { BASELINE } else { new_level };
+    });
+    cluster[THREE].config.raft.feature_level_max = new_level;
     cluster.restart(THREE);
     cluster.run(SECOND / 2);
 
     let (delay, changes_term) = one_of(rng, &[(SECOND - NANO, false), (SECOND, false), (SECOND - NANO, true)]);
     cluster.appoint(TWO)?;
     cluster[TWO].holds = |it| HEARTBEATS(it) && matches!(it, Output::Send { to: THREE, .. });
-    cluster.step(TWO, Input::Receive { from: ONE, message: PeerMessage::WantLevel(v2::LEVEL) });
+    cluster.step(TWO, Input::Receive { from: ONE, message: PeerMessage::WantLevel(new_level) });
     if changes_term {
         cluster.appoint(ONE)?;
         cluster.appoint(TWO)?;
     }
     cluster.run(delay);
     cluster.resume(TWO);
-    let has_risen = cluster[TWO].store.feature_level() == v2::LEVEL;
+    let has_risen = cluster[TWO].store.feature_level() == new_level;
     same!("the level rises after {delay:?}", has_risen, delay < SECOND && !changes_term);
 
-    let raise = Command::RaiseFeatureLevel(v2::LEVEL);
-    let operation = if rng.chance(2, 3) { v2_command() } else { raise.clone().into() };
-    let request = cluster.request(any_member(rng, 3), Request::Command(operation));
+    let raise = Command::RaiseFeatureLevel(new_level);
+    let request = cluster.request(any_member(rng, 3), Request::Command(raise.clone().into()));
     cluster.run(SECOND / 5);
     same!("a request that needs the level", cluster.outcome(request), Some(Ok(())));
     same!("the raises", cluster.commands(ONE).filter(|it| *it == raise).count(), 1);

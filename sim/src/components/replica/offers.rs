@@ -105,7 +105,7 @@ pub(super) fn hung_syncs(rng: &mut Rng) -> Outcome {
 
 /// A leader makes offers only if all builds can decode them, and two members are a quorum.
 pub(super) fn conditions(rng: &mut Rng) -> Outcome {
-    for (size, level, offers) in [(2, 5, 1), (3, 5, 1), (3, 4, 0), (4, 5, 0)] {
+    for (size, level, offers) in [(2, 9, 1), (3, 9, 1), (3, 8, 0), (4, 9, 0)] {
         let mut cluster = Cluster::elect(size, SECOND, rng, |_, it| it.raft.feature_level_max = FeatureLevel(level));
         cluster.submit(TWO, put(1));
         same!("the offers among {size} voters at level {level}", cluster[ONE].count(OFFERS), offers);

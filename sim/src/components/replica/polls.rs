@@ -35,7 +35,7 @@ pub(super) fn round_trip(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
-/// A follower asks only its leader while it reaches no other voter, under a heavy load, and beside older builds.
+/// A follower asks only its leader while it reaches no other voter, under a heavy load, and below the baseline.
 pub(super) fn fallback(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(5, SECOND, rng, |_, _| {});
     cluster[TWO].loses = WANTED_BALLOTS;
@@ -53,8 +53,8 @@ pub(super) fn fallback(rng: &mut Rng) -> Outcome {
     let polls = cluster[TWO].count(POLLS) / 4;
     suspect_unless!((1..10).contains(&polls), "a burst of 100 reads after the pause has {polls} polls");
 
-    let mut cluster = Cluster::elect(5, SECOND, rng, |_, it| it.raft.feature_level_max = FeatureLevel(7));
+    let mut cluster = Cluster::elect(5, SECOND, rng, |_, it| it.raft.feature_level_max = FeatureLevel(8));
     let read = cluster.request(TWO, Request::ReadIndex);
-    same!("a read and its polls at level 7", (cluster.outcome(read), cluster[TWO].count(POLLS)), (DONE, 0));
+    same!("a read and its polls below the baseline", (cluster.outcome(read), cluster[TWO].count(POLLS)), (DONE, 0));
     Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! `whole_run.rs` draws the faults that need a whole run, and `plan/planned.rs` explains how to add a fault.
 
-use quorate_core::entry::COMPRESSED_TABLES;
+use quorate_core::entry::BASELINE;
 use quorate_core::rng::Rng;
 
 use super::draw::{self, pick, ppm};
@@ -240,8 +240,8 @@ fn rolling_restarts(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFau
     faults
 }
 
-/// Restarts members one by one with a build that supports the next feature level. Some upgrades stop halfway, and are
-/// later resumed. Others are rolled back, even after the last member.
+/// Restarts members one by one with a build that supports the baseline or the next feature level. Some upgrades stop
+/// halfway, and are later resumed. Others are rolled back, even after the last member.
 fn upgrades(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFault> {
     let (rng, mut faults) = (&mut stream(setup.seed, Stream::Upgrade, 0), Vec::new());
     let (mut at, mut level) = (begin + micros(rng, 20 * SECOND), setup.first_level().0);
@@ -252,8 +252,7 @@ fn upgrades(setup: &Setup, begin: Nanos, end: Nanos) -> Vec<ScheduledFault> {
         let is_complete = rng.chance(1, 2);
         let upgraded = if is_complete { order.len() } else { draw_below(rng, order.len()) };
         let is_rolled_back = if is_complete { rollbacks.chance(1, 2) } else { rng.chance(1, 2) };
-        // No release has the level between these two.
-        let next = if level == quorate_core::v2::LEVEL.0 { COMPRESSED_TABLES.0 } else { level + 1 };
+        let next = BASELINE.0.max(level + 1);
         let upgrade = order[..upgraded].iter().map(|member| (*member, next));
         let rollback = order[..upgraded].iter().map(|member| (*member, level)).filter(|_| is_rolled_back);
         for (member, level) in upgrade.chain(rollback) {

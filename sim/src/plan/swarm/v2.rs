@@ -33,16 +33,16 @@ impl Setup {
             .then(|| pick(rng, &[(2, 40), (2, 200), (1, 1_000)]) * MILLI)
     }
 
-    /// Returns the feature level of the members' first build. In half of the v2 runs with upgrades, that build lacks v2.
-    /// In the other runs with upgrades and small disks, it lacks offers and compression.
+    /// Returns the feature level of the members' first build. In half of the runs with upgrades, it is below the baseline.
+    /// If such a run has v2 clients, that build lacks v2.
     pub(crate) fn first_level(&self) -> FeatureLevel {
-        let is_old = self.classes.upgrade && stream(self.seed, Stream::Workload, STREAM + 2).chance(1, 2);
-        if is_old && is_drawn(self.seed) {
-            FeatureLevel(v2::LEVEL.0 - 1)
-        } else if self.classes.upgrade && self.small_disks().is_some() {
-            v2::LEVEL
-        } else {
+        let rng = &mut stream(self.seed, Stream::Workload, STREAM + 2);
+        if !(self.classes.upgrade && rng.chance(1, 2)) {
             FEATURE_LEVEL
+        } else if is_drawn(self.seed) {
+            FeatureLevel(v2::LEVEL.0 - 1)
+        } else {
+            FeatureLevel(pick(rng, &[(1, 4), (1, 8)]))
         }
     }
 }
