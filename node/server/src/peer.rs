@@ -6,8 +6,8 @@
 //! in a socket buffer. Raft limits the entries in flight on the urgent stream.
 //!
 //! Frames normally flow from the dialling side. A stream is *duplex* if both sides have agreed that frames may also flow
-//! back, so two members work together if either can dial the other. On any other stream, such as one with an
-//! older build, the accepting side sends only a hello. Frames are queued only while a stream is open, so a new stream never
+//! back, so two members work together if either can dial the other. On any other stream, such as one with a
+//! less trusted peer, the accepting side sends only a hello. Frames are queued only while a stream is open, so a new stream never
 //! starts with stale frames.
 //!
 //! [`quorate_member::peer::link`] decides when to dial, which stream a frame takes, and when a stream is dead.
@@ -36,7 +36,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::format::codec;
 use quorate_member::peer::CLUSTER_MISMATCH;
-use quorate_member::peer::link::KeepAlives;
 use tokio::sync::mpsc;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -64,19 +63,19 @@ const REMOVED: &str = "the member has been permanently removed from the cluster"
 /// The header with which a request offers a duplex stream, and a response agrees to it.
 const DUPLEX: &str = "quorate-duplex";
 
-/// The value of [`DUPLEX`] from a member that supports [`KeepAlives::Sparse`]. Older builds send "1", and ignore the value.
-const SPARSE: &str = "2";
+/// The value of [`DUPLEX`]. Releases up to 0.2.0 send "1". They need more frequent keep-alives, so they would keep closing the
+/// stream.
+const DUPLEX_VERSION: &str = "2";
 
 fn mark_duplex(headers: &mut MetadataMap) {
-    headers.insert(DUPLEX, MetadataValue::from_static(SPARSE));
+    headers.insert(DUPLEX, MetadataValue::from_static(DUPLEX_VERSION));
 }
 
-/// Returns the keep-alives that the sender of `headers` offers or agrees to.
-fn keep_alives(headers: &MetadataMap) -> KeepAlives {
+/// Returns whether the sender of `headers` offers or agrees to a duplex stream.
+fn is_duplex(headers: &MetadataMap) -> Result<bool, Refusal> {
     match headers.get(DUPLEX) {
-        None => KeepAlives::None,
-        Some(value) if value == SPARSE => KeepAlives::Sparse,
-        Some(_) => KeepAlives::Dense,
+        Some(version) if version == "1" => Err(Refusal::Outdated),
+        version => Ok(version.is_some()),
     }
 }
 
@@ -93,13 +92,15 @@ const SPARE: &[u8; KEEP_ALIVE_BYTES] = &[0];
 /// The size with which a keep-alive counts in a queue, so that keep-alives cannot pile up.
 const KEEP_ALIVE_BYTES: usize = 1;
 
-/// Why this member refuses an incoming stream.
+/// Why this member refuses a stream.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error(transparent)]
     Hello(#[from] HelloError),
     #[error("{REMOVED}")]
     Removed,
+    #[error("a member runs Quorate 0.2.0 or earlier, but all members must run 0.4.0 or later")]
+    Outdated,
 }
 
 /// Waits at most [`ANSWER_TIMEOUT`] for `answer`. Pings cannot replace this limit, because a proxy in between, or a

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use quorate_core::raft::succession::Streams;
 use quorate_core::{Instant, NodeId};
 use quorate_member::driver::Frame;
-use quorate_member::peer::link::{CLOSE_DELAY, DialEnd, KeepAlives, Link, Output, Side, StreamId};
+use quorate_member::peer::link::{CLOSE_DELAY, DialEnd, Link, Output, Side, StreamId};
 
 use self::connection::{Arrival, Connection, EndState, PipeState};
 use self::dialling::Dial;
@@ -25,7 +25,6 @@ use super::event::{Event, LinkEvent, queue};
 use crate::devices::network::{Deliveries, Flow, Lane};
 use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
-use crate::plan::swarm::{Stream, stream};
 
 /// The size of a keep-alive, with its headers of HTTP/2 and gRPC.
 const KEEP_ALIVE_BYTES: usize = 19;
@@ -48,8 +47,6 @@ pub(crate) struct Transports {
 /// The transport of one process.
 struct Transport {
     peers: BTreeMap<NodeId, Peer>,
-    /// The keep-alives that the process offers.
-    keep_alives: KeepAlives,
     /// The machines with which new connections are refused, each until this time.
     refused_until: BTreeMap<usize, Nanos>,
 }
@@ -82,11 +79,9 @@ impl Transports {
 }
 
 impl Env {
-    /// Gives a process that has just started its transport. One in eight sends the keep-alives of release 0.2.0.
+    /// Gives a process that has just started its transport.
     pub(crate) fn start_transport(&mut self, now: Nanos, machine: usize) {
-        let is_old = stream(self.setup.seed, Stream::Extremes, 59).split(now).chance(1, 8);
-        let keep_alives = if is_old { KeepAlives::Dense } else { KeepAlives::Sparse };
-        let transport = Transport { peers: BTreeMap::new(), keep_alives, refused_until: BTreeMap::new() };
+        let transport = Transport { peers: BTreeMap::new(), refused_until: BTreeMap::new() };
         self.transports.processes.insert(machine, transport);
         self.machines[machine].is_powered = true;
         self.transports.former_member.take_if(|former| *former == machine);
@@ -180,7 +175,7 @@ impl Env {
             let lane = if frame.bulk { Lane::Snapshot } else { Lane::Frames };
             return [Some((lane.into(), self.network.send(now, from, to, lane, bytes))), None];
         }
-        let route = self.transports.peer(from, frame.to).and_then(|peer| peer.link.route(frame)).unwrap_or_default();
+        let route = self.transports.peer(from, frame.to).map(|peer| peer.link.route(frame)).unwrap_or_default();
         [
             route.main.and_then(|stream| self.write(now, from, stream, Some(bytes), false)),
             route.spare.and_then(|stream| self.write(now, from, stream, Some(bytes), true)),

@@ -30,7 +30,7 @@ use self::redial::Redial;
 pub use self::redial::{ATTEMPTS_MAX, Attempt, DialEnd};
 use self::routes::{Change, Routes};
 use self::stall::Stall;
-pub use self::stream::{Handshake, KeepAlives, Kind, Side, StreamId};
+pub use self::stream::{Handshake, Kind, Side, StreamId};
 use crate::driver::Frame;
 
 /// How long the link to a removed member stays open. The member may need the last entries to learn of its removal.
@@ -84,8 +84,6 @@ pub struct Link {
     dial_timeout: Duration,
     /// The election timeout that the peer has announced on its latest stream.
     peer_timeout: Option<Duration>,
-    /// Whether the latest duplex stream has sparse keep-alives. Older streams may be from a process of another release.
-    is_sparse: bool,
     /// Indexed by [`Kind`].
     routes: [Routes; 2],
     /// Indexed by [`Kind`].
@@ -101,7 +99,7 @@ pub struct Link {
 quorate_core::at_rest! {
     Link {
         temporary: has_failed, is_stalled;
-        lasting: ends, dial_timeout, peer_timeout, is_sparse, routes, redials, pace, stall, reported;
+        lasting: ends, dial_timeout, peer_timeout, routes, redials, pace, stall, reported;
     }
 }
 
@@ -113,7 +111,6 @@ impl Link {
             ends: [own, peer],
             dial_timeout,
             peer_timeout: None,
-            is_sparse: false,
             routes: Kind::ALL.map(Routes::new),
             redials: Default::default(),
             pace: Pace::default(),
@@ -153,9 +150,6 @@ impl Link {
         let Handshake { kind, side, .. } = handshake;
         self.has_failed = false;
         self.peer_timeout = handshake.election_timeout;
-        if handshake.keep_alives != KeepAlives::None {
-            self.is_sparse = handshake.keep_alives == KeepAlives::Sparse;
-        }
         self.routes[kind as usize].add(id, handshake);
         match side {
             Side::Dialled => {
@@ -205,14 +199,12 @@ impl Link {
     /// Ends a tick. `leader` is the leader that this member knows. `is_trusted` returns whether an accepted stream with or
     /// without TLS may carry this member's frames.
     pub fn tick(&mut self, leader: Option<NodeId>, is_trusted: impl Fn(bool) -> bool, out: &mut Vec<Output>) {
-        // A build that announces no timeout expects a keep-alive in each tick, and its silence proves no stall.
-        let shares_ticks = self.peer_timeout.is_some();
-        self.pace = if shares_ticks { self.pace.next(self.ends, leader, self.is_sparse) } else { Pace::default() };
+        self.pace = self.pace.next(self.ends, leader);
         self.redials.iter_mut().for_each(Redial::tick);
         for kind in Kind::ALL {
             let is_suspect = kind == Kind::Bulk && self.urgent_side() == Some(Side::Accepted);
             let routes = &mut self.routes[kind as usize];
-            routes.close_silent(self.stall.redial_ticks(self.pace), out);
+            routes.close_silent(self.stall.redial_ticks(), out);
             let change = routes.choose(self.pace, is_suspect, &is_trusted);
             routes.keep_alive(self.pace, out);
             // This repeats all proposals. They take the bulk stream, and urgent messages have their own retries.
@@ -220,29 +212,27 @@ impl Link {
                 out.push(Output::Resend);
             }
         }
+        // Silence proves a stall only if the peer has announced the length of its ticks.
+        let shares_ticks = self.peer_timeout.is_some();
         self.is_stalled = self.stall.tick(self.routes.each_ref().map(Routes::is_receiving), self.pace) && shares_ticks;
         self.report(out);
     }
 
-    /// Chooses the streams for a frame that is sent now. Returns `None` if the peer would not understand the frame.
+    /// Chooses the streams for a frame that is sent now.
     ///
     /// Lease renewals and their replies go back on the bulk stream that the peer has dialled. No entry or proposal takes
     /// that direction, so none can hold them up on a slow link or on a path that drops large packets.
-    pub fn route(&mut self, frame: &Frame) -> Option<Route> {
+    pub fn route(&mut self, frame: &Frame) -> Route {
         let [urgent, bulk] = &mut self.routes;
         let spare = bulk.spare().filter(|_| PeerMessage::is_for_leases(&frame.bytes));
         let mut route = Route { main: None, spare: spare.map(|spare| spare.id) };
         urgent.is_bypassed |= frame.bulk;
         let routes = if frame.bulk { bulk } else { urgent };
-        // A build without duplex streams has no snapshot windows either, and would log a malformed message.
-        if !routes.has_duplex() && is_snapshot_window(frame) {
-            return None;
-        }
         // A silent spare stream gets a copy, because only its other direction may be stuck.
         if !spare.is_some_and(|spare| spare.is_proven) {
             route.main = routes.send(frame.bytes.len());
         }
-        Some(route)
+        route
     }
 
     /// Reports the state of the streams if it has changed.
@@ -260,8 +250,4 @@ impl Link {
             out.push(Output::Report(streams));
         }
     }
-}
-
-fn is_snapshot_window(frame: &Frame) -> bool {
-    matches!(quorate_core::format::codec::decode(frame.bytes.clone()), Ok(PeerMessage::SnapshotWindow { .. }))
 }

@@ -12,7 +12,7 @@ use quorate_api::quorate::peer::v1::peer_server::{Peer, PeerServer};
 use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::rows::Rows;
 use quorate_member::peer::inquiry;
-use quorate_member::peer::link::{Handshake, KeepAlives, Kind, Side};
+use quorate_member::peer::link::{Handshake, Kind, Side};
 use quorate_member::service::cluster;
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
@@ -20,9 +20,7 @@ use tower::ServiceExt as _;
 use tracing::warn;
 
 use super::outgoing::Outgoing;
-use super::{
-    Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, announced_timeout, etcd, keep_alives, mark_duplex,
-};
+use super::{Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, announced_timeout, etcd, is_duplex, mark_duplex};
 use crate::grpc::Server;
 use crate::http;
 use crate::listener::fallback::{self, get};
@@ -117,11 +115,16 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
         let connection = request.extensions().get::<ConnectionInfo>();
         let (address, has_tls) =
             (connection.map(|it| it.address.to_string()), connection.is_some_and(|it| it.is_secure));
+        let refuse = |refusal: Refusal| {
+            let reason = refusal.to_string();
+            warn!(address, reason, "refused a peer's stream");
+            Status::failed_precondition(reason)
+        };
         let pulse = request.extensions().get::<Arc<Pulse>>().cloned();
         let handshake = Handshake {
             kind,
             side: Side::Accepted,
-            keep_alives: if pulse.is_some() { keep_alives(request.metadata()) } else { KeepAlives::None },
+            is_duplex: is_duplex(request.metadata()).map_err(refuse)? && pulse.is_some(),
             has_tls,
             election_timeout: announced_timeout(request.metadata()),
         };
@@ -138,11 +141,7 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
         }
         let hello = hello.map_err(Refusal::from);
         let admitted = hello.and_then(|(from, urls)| Ok((from, self.directory.admit(from, &urls)?)));
-        let (from, received) = admitted.map_err(|refusal| {
-            let reason = refusal.to_string();
-            warn!(address, reason, "refused a peer's stream");
-            Status::failed_precondition(reason)
-        })?;
+        let (from, received) = admitted.map_err(refuse)?;
         let hello = self.directory.identity().hello(from, &self.directory.urls());
         let (lane, directory) = (Arc::<Lane>::default(), Arc::clone(&self.directory));
         let mut response = Response::new(Outgoing::open(&lane, hello).map(Ok).boxed());
@@ -150,7 +149,7 @@ impl<S: Rows + Send + Sync + 'static> Streams<S> {
         let pulse = pulse.unwrap_or_default();
         let open = directory.open_stream(from, handshake, &lane, &pulse);
         self.server.member.peer_connected(from);
-        if open.is_some() && handshake.keep_alives != KeepAlives::None {
+        if open.is_some() && handshake.is_duplex {
             mark_duplex(response.metadata_mut());
         }
         tokio::spawn(async move {

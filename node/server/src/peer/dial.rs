@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::NodeId;
-use quorate_member::peer::link::{ATTEMPTS_MAX, Attempt, DialEnd, Handshake, KeepAlives, Kind, Side};
+use quorate_member::peer::link::{ATTEMPTS_MAX, Attempt, DialEnd, Handshake, Kind, Side};
 use quorate_member::url::{Address, Url};
 use quorate_tls::{Connector, HANDSHAKE_TIMEOUT};
 use tokio::sync::Notify;
@@ -26,7 +26,7 @@ use super::outgoing::Outgoing;
 use super::probe::probe;
 use super::silence::{SilenceLimit, TIMED_OUT};
 use super::{
-    CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time, keep_alives, mark_duplex,
+    CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time, is_duplex, mark_duplex,
 };
 use crate::listener::Pulse;
 
@@ -126,10 +126,14 @@ impl Dial {
             Ok(answer) => answer,
             Err(status) => return status.message().to_owned(),
         };
+        let agrees_to_duplex = match is_duplex(answer.metadata()) {
+            Ok(agrees) => agrees,
+            Err(refusal) => return refusal.to_string(),
+        };
         let handshake = Handshake {
             kind: *kind,
             side: Side::Dialled,
-            keep_alives: if offers_duplex { keep_alives(answer.metadata()) } else { KeepAlives::None },
+            is_duplex: offers_duplex && agrees_to_duplex,
             has_tls: url.is_secure(),
             election_timeout: announced_timeout(answer.metadata()),
         };
@@ -151,7 +155,7 @@ impl Dial {
                     );
                 }
                 tokio::select! {
-                    end = self.receive(incoming, &pulse, handshake.keep_alives != KeepAlives::None) => end,
+                    end = self.receive(incoming, &pulse, handshake.is_duplex) => end,
                     () = pulse.dead() => TIMED_OUT.to_owned(),
                     never = probe(channel, |time| directory.note_round_trip(to, time)), if *kind == Kind::Urgent => match never {},
                 }

@@ -8,7 +8,7 @@ use quorate_core::NodeId;
 use quorate_core::raft::succession::Streams;
 use quorate_core::rng::Rng;
 use quorate_member::driver::Frame;
-use quorate_member::peer::link::{DialEnd, Handshake, KeepAlives, Kind, Link, Output, Route, Side, StreamId};
+use quorate_member::peer::link::{DialEnd, Handshake, Kind, Link, Output, Route, Side, StreamId};
 
 use crate::components::Outcome;
 
@@ -26,8 +26,8 @@ fn stream(dialler: usize, kind: Kind) -> StreamId {
     StreamId(2 * dialler as u64 + kind as u64)
 }
 
-fn handshake(kind: Kind, side: Side, keep_alives: KeepAlives) -> Handshake {
-    Handshake { kind, side, keep_alives, has_tls: true, election_timeout: Some(ELECTION_TIMEOUT) }
+fn handshake(kind: Kind, side: Side) -> Handshake {
+    Handshake { kind, side, is_duplex: true, has_tls: true, election_timeout: Some(ELECTION_TIMEOUT) }
 }
 
 fn link(end: usize) -> Link {
@@ -48,7 +48,7 @@ struct Pair {
 
 impl Pair {
     /// Opens all four streams at different ticks, so that their keep-alives have any phases.
-    fn new(rng: &mut Rng, keep_alives: KeepAlives) -> Self {
+    fn new(rng: &mut Rng) -> Self {
         let mut pair = Self {
             links: [LEADER, FOLLOWER].map(link),
             leaders: [Some(NodeId(LEADER as u64)); 2],
@@ -59,7 +59,7 @@ impl Pair {
         };
         for (dialler, kind) in [LEADER, FOLLOWER].into_iter().flat_map(|end| Kind::ALL.map(|kind| (end, kind))) {
             for (end, side) in [(dialler, Side::Dialled), (1 - dialler, Side::Accepted)] {
-                pair.links[end].opened(stream(dialler, kind), handshake(kind, side, keep_alives), &mut Vec::new());
+                pair.links[end].opened(stream(dialler, kind), handshake(kind, side), &mut Vec::new());
                 pair.run(rng.below(3));
             }
         }
@@ -90,7 +90,7 @@ impl Pair {
 
     fn send(&mut self, from: usize, kind: Kind, bytes: &'static [u8]) -> Route {
         let frame = Frame { to: NodeId(1 - from as u64), bytes: Bytes::from_static(bytes), bulk: kind == Kind::Bulk };
-        let route = self.links[from].route(&frame).unwrap_or_default();
+        let route = self.links[from].route(&frame);
         self.carry(from, route.main, false);
         self.carry(from, route.spare, true);
         route
@@ -106,32 +106,29 @@ impl Pair {
 }
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
-    for keep_alives in [KeepAlives::Dense, KeepAlives::Sparse] {
-        idle(Pair::new(rng, keep_alives), keep_alives)?;
-        changing_leaders(Pair::new(rng, keep_alives), rng)?;
-        outage(Pair::new(rng, keep_alives))?;
-        renewals(Pair::new(rng, keep_alives))?;
-        loaded_stream(Pair::new(rng, keep_alives))?;
-        dead_direction(Pair::new(rng, keep_alives))?;
-        end_of_outage(Pair::new(rng, keep_alives))?;
-        busy_detour(Pair::new(rng, keep_alives), rng)?;
-        for kind in Kind::ALL {
-            dead_stream(Pair::new(rng, keep_alives), kind)?;
-            black_hole(Pair::new(rng, keep_alives), kind)?;
-        }
+    idle(Pair::new(rng))?;
+    changing_leaders(Pair::new(rng), rng)?;
+    outage(Pair::new(rng))?;
+    renewals(Pair::new(rng))?;
+    loaded_stream(Pair::new(rng))?;
+    dead_direction(Pair::new(rng))?;
+    end_of_outage(Pair::new(rng))?;
+    busy_detour(Pair::new(rng), rng)?;
+    for kind in Kind::ALL {
+        dead_stream(Pair::new(rng), kind)?;
+        black_hole(Pair::new(rng), kind)?;
     }
-    older_builds(Pair::new(rng, KeepAlives::Sparse))?;
+    unknown_timeout()?;
     dialling()
 }
 
-/// Release 0.2.0 expects a keep-alive per tick on each of the four streams. Later releases send one per tick in total.
-fn idle(mut pair: Pair, keep_alives: KeepAlives) -> Outcome {
+/// A leader sends one keep-alive per tick in total, and followers send each other fewer.
+fn idle(mut pair: Pair) -> Outcome {
     for _ in 0..40 {
         pair.send(LEADER, Kind::Urgent, HEARTBEAT);
         pair.run(1);
     }
-    let expected = if keep_alives == KeepAlives::Dense { 160 } else { 40 };
-    same!("the leader's keep-alives in 40 ticks", std::mem::take(&mut pair.keep_alives[LEADER]), expected);
+    same!("the leader's keep-alives in 40 ticks", std::mem::take(&mut pair.keep_alives[LEADER]), 40);
     pair.leaders = [Some(NodeId(9)); 2];
     pair.run(40);
     same!("the keep-alives between followers in 40 ticks", std::mem::take(&mut pair.keep_alives[LEADER]), 20);
@@ -257,26 +254,22 @@ fn busy_detour(mut pair: Pair, rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
-/// The latest stream shows the peer's build. One that announces no timeout gets no spare messages, and never stalls.
-fn older_builds(mut pair: Pair) -> Outcome {
-    let dense = handshake(Kind::Bulk, Side::Accepted, KeepAlives::Dense);
-    pair.links[LEADER].opened(StreamId(4), dense, &mut Vec::new());
-    pair.run(4);
-    same!("the keep-alives on five streams after a rollback", pair.keep_alives[LEADER], 20);
-
+/// A peer that announces no timeout gets no spare messages, and never stalls.
+fn unknown_timeout() -> Outcome {
+    let bulk = handshake(Kind::Bulk, Side::Accepted);
     let mut link = Link::new(NodeId(0), NodeId(1), 14 * ELECTION_TIMEOUT);
     let out = &mut Vec::new();
-    link.opened(StreamId(0), Handshake { election_timeout: None, ..dense }, out);
-    link.opened(StreamId(1), Handshake { side: Side::Dialled, election_timeout: None, ..dense }, out);
+    link.opened(StreamId(0), Handshake { election_timeout: None, ..bulk }, out);
+    link.opened(StreamId(1), Handshake { side: Side::Dialled, election_timeout: None, ..bulk }, out);
     for _ in 0..20 {
         (0..2).for_each(|id| link.arrived(StreamId(id), false));
         link.tick(Some(NodeId(0)), |_| true, out);
     }
     let renewal = Frame { to: NodeId(1), bytes: Bytes::from_static(RENEWAL), bulk: false };
-    same!("a renewal's route without an urgent stream", link.route(&renewal), Some(Route::default()));
+    same!("a renewal's route without an urgent stream", link.route(&renewal), Route::default());
     require!(!link.streams().is_stalled, "a peer with unknown ticks has stalled");
     same!("the member's own tick", link.tick_interval().as_millis(), 1_000);
-    link.opened(StreamId(2), dense, out);
+    link.opened(StreamId(2), bulk, out);
     same!("the tick beside a faster peer", link.tick_interval().as_millis(), 142);
     Ok(())
 }
@@ -317,7 +310,7 @@ fn dialling() -> Outcome {
     same!("the first attempts", first, [(50, 1), (100, 0), (200, 1), (250, 0), (250, 1)]);
     same!("the streams of a peer that never answered", link.streams(), Streams::default());
     for (id, side) in [(0, Side::Accepted), (1, Side::Accepted), (2, Side::Dialled)] {
-        link.opened(StreamId(id), handshake(Kind::Urgent, side, KeepAlives::Sparse), out);
+        link.opened(StreamId(id), handshake(Kind::Urgent, side), out);
         link.closed(StreamId(id), out);
     }
     out.retain(|output| !matches!(output, Output::Report(_)));

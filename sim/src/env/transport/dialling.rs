@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::{Instant, NodeId};
-use quorate_member::peer::link::{
-    ATTEMPTS_MAX, DialEnd, Handshake, KeepAlives, Kind, Link, Side, StreamId, dial_timeout,
-};
+use quorate_member::peer::link::{ATTEMPTS_MAX, DialEnd, Handshake, Kind, Link, Side, StreamId, dial_timeout};
 
 use super::Peer;
 use super::connection::{Connection, End, EndState, Pipe};
@@ -127,9 +125,6 @@ impl Env {
     fn connect(&mut self, now: Nanos, kind: Kind, dialler: (usize, NodeId), acceptor: (usize, NodeId)) {
         self.transports.opened += 1;
         let id = StreamId(self.transports.opened);
-        let is_sparse = |machine| self.transports.processes[&machine].keep_alives == KeepAlives::Sparse;
-        let keep_alives =
-            if is_sparse(dialler.0) && is_sparse(acceptor.0) { KeepAlives::Sparse } else { KeepAlives::Dense };
         let election_timeout = Some(Duration::from_nanos(self.setup.knobs.election));
         let views = [(Side::Dialled, dialler, acceptor.1), (Side::Accepted, acceptor, dialler.1)];
         let ends = views.map(|(side, (machine, member), peer)| {
@@ -140,7 +135,7 @@ impl Env {
         });
         self.transports.connections.insert(id, Connection { kind, opened: now, ends });
         for (side, (machine, _), peer) in views {
-            let handshake = Handshake { kind, side, keep_alives, has_tls: false, election_timeout };
+            let handshake = Handshake { kind, side, is_duplex: true, has_tls: false, election_timeout };
             self.drive(now, (machine, peer), |link, out| link.opened(id, handshake, out));
         }
         self.schedule_turns(now, acceptor.0);

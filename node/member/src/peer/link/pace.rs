@@ -8,18 +8,17 @@ use super::Kind;
 
 /// Followers send each other a keep-alive once in this many ticks, which is too few for a stall or a redial.
 const QUIET_TICKS: u32 = 8;
-/// The period of sparse keep-alives on an urgent stream that the sender does not use. They show the other member that its
+/// The period of keep-alives on an urgent stream that the sender does not use. They show the other member that its
 /// heartbeats or replies arrive, so a longer period would delay a detour until after an election.
 const SPARE_URGENT_TICKS: u32 = 2;
-/// The period of sparse keep-alives on a bulk stream.
+/// The period of keep-alives on a bulk stream.
 const BULK_TICKS: u32 = 4;
 /// A peer may learn of a new leader this many ticks later than this member.
 const GRACE_TICKS: u32 = 3;
 
-/// The pace of the keep-alives on the link to one peer. The default is one per tick, in both directions.
+/// The pace of the keep-alives on the link to one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
-    is_sparse: bool,
     /// Whether this member knows that a third member leads.
     pub(super) is_quiet: bool,
     /// For this many more ticks, the peer may be sending at the pace of two followers.
@@ -28,10 +27,9 @@ pub(super) struct Pace {
 
 impl Pace {
     /// Returns the pace for the next tick of the link between `ends`. `leader` is the one that this member knows.
-    pub(super) fn next(self, ends: [NodeId; 2], leader: Option<NodeId>, is_sparse: bool) -> Self {
+    pub(super) fn next(self, ends: [NodeId; 2], leader: Option<NodeId>) -> Self {
         let has_leader = leader.is_some_and(|leader| ends.contains(&leader));
         Self {
-            is_sparse,
             is_quiet: leader.is_some() && !has_leader,
             lenient_ticks: if has_leader { self.lenient_ticks.saturating_sub(1) } else { GRACE_TICKS },
         }
@@ -42,19 +40,18 @@ impl Pace {
         match kind {
             _ if self.is_quiet => QUIET_TICKS,
             Kind::Urgent if is_used => 1,
-            _ => 1 + self.leader_skips(kind),
+            _ => 1 + Self::leader_skips(kind),
         }
     }
 
     /// Returns the number of ticks that the peer may skip between its keep-alives.
     pub(super) fn peer_skips(self, kind: Kind) -> u32 {
-        if self.lenient_ticks > 0 { QUIET_TICKS - 1 } else { self.leader_skips(kind) }
+        if self.lenient_ticks > 0 { QUIET_TICKS - 1 } else { Self::leader_skips(kind) }
     }
 
     /// Returns the number of ticks that a leader and its follower may skip between their keep-alives.
-    pub(super) fn leader_skips(self, kind: Kind) -> u32 {
+    pub(super) fn leader_skips(kind: Kind) -> u32 {
         match kind {
-            _ if !self.is_sparse => 0,
             Kind::Urgent => SPARE_URGENT_TICKS - 1,
             Kind::Bulk => BULK_TICKS - 1,
         }

@@ -121,10 +121,6 @@ impl Routes {
         self.streams().any(|stream| stream.handshake.side == side)
     }
 
-    pub(super) fn has_duplex(&self) -> bool {
-        self.streams().any(Stream::is_duplex)
-    }
-
     /// Returns whether the peer's frames could arrive during the latest tick. An accepted stream without keep-alives is
     /// assumed to work.
     pub(super) fn is_receiving(&self) -> bool {
@@ -159,7 +155,7 @@ impl Routes {
     /// With `is_suspect`, the other dialled stream has already failed, so one missing keep-alive is enough for a detour.
     pub(super) fn choose(&mut self, pace: Pace, is_suspect: bool, is_trusted: impl Fn(bool) -> bool) -> Option<Change> {
         let is_loaded = self.measure_load();
-        let skips = pace.leader_skips(self.kind);
+        let skips = Pace::leader_skips(self.kind);
         let is_usable = |stream: &&Stream| stream.age_ticks >= WAIT_TICKS && is_trusted(stream.handshake.has_tls);
         let usable = self.accepted.iter().filter(is_usable);
         let least_silence = usable.clone().map(|stream| stream.silent_ticks).min().unwrap_or(0);

@@ -32,12 +32,12 @@ impl Stall {
     /// Records of which kinds any bytes have arrived during a tick. Returns whether the link is stalled.
     pub(super) fn tick(&mut self, has_arrived: [bool; 2], pace: Pace) -> bool {
         self.silent_ticks = if has_arrived.contains(&true) { 0 } else { self.silent_ticks.saturating_add(1) };
-        let is_down = self.is_down(pace);
+        let is_down = self.is_down();
         for (missed, has_arrived) in self.missed_ticks.iter_mut().zip(has_arrived) {
             *missed = if has_arrived || is_down { 0 } else { missed.saturating_add(1) };
         }
         let [urgent, bulk] = &mut self.missed_ticks;
-        let bulk_ticks = STALL_TICKS + pace.leader_skips(Kind::Bulk);
+        let bulk_ticks = STALL_TICKS + Pace::leader_skips(Kind::Bulk);
         // Two followers exchange no bulk frames, and their slow keep-alives would delay a detour until after a stall.
         if pace.is_quiet && *bulk < bulk_ticks {
             *bulk = 0;
@@ -46,12 +46,12 @@ impl Stall {
     }
 
     /// Returns the ticks of silence after which a dialled connection is replaced.
-    pub(super) fn redial_ticks(self, pace: Pace) -> u32 {
-        if self.is_down(pace) { OUTAGE_REDIAL_TICKS } else { REDIAL_TICKS }
+    pub(super) fn redial_ticks(self) -> u32 {
+        if self.is_down() { OUTAGE_REDIAL_TICKS } else { REDIAL_TICKS }
     }
 
     /// Returns whether the silence is too long to be a gap between two keep-alives of the bulk stream.
-    fn is_down(self, pace: Pace) -> bool {
-        self.silent_ticks >= OUTAGE_TICKS + pace.leader_skips(Kind::Bulk)
+    fn is_down(self) -> bool {
+        self.silent_ticks >= OUTAGE_TICKS + Pace::leader_skips(Kind::Bulk)
     }
 }

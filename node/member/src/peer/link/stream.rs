@@ -29,17 +29,6 @@ pub enum Side {
     Accepted,
 }
 
-/// The keep-alives that both sides of a stream have agreed to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeepAlives {
-    /// The stream is not *duplex*: the accepting side sends only its hello, so silence means nothing.
-    None,
-    /// A leader and its follower send one per tick, as release 0.2.0 expects.
-    Dense,
-    /// Frames replace them, and only the stream of the heartbeats or of their replies needs a message per tick.
-    Sparse,
-}
-
 /// The properties of a stream, which are known once the hellos have been exchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handshake {
@@ -47,8 +36,9 @@ pub struct Handshake {
     pub kind: Kind,
     /// Which member has dialled it.
     pub side: Side,
-    /// The agreed keep-alives.
-    pub keep_alives: KeepAlives,
+    /// Whether both sides have agreed to send frames and keep-alives. Otherwise the accepting side sends only its hello, so
+    /// silence means nothing.
+    pub is_duplex: bool,
     /// Whether the connection uses TLS.
     pub has_tls: bool,
     /// The peer's election timeout. A peer that announces it also understands the mark for spare messages.
@@ -89,7 +79,7 @@ impl Stream {
     }
 
     pub(super) fn is_duplex(&self) -> bool {
-        self.handshake.keep_alives != KeepAlives::None
+        self.handshake.is_duplex
     }
 
     pub(super) fn marks_spare(&self) -> bool {
@@ -102,7 +92,7 @@ impl Stream {
     }
 
     pub(super) fn sent_frame(&mut self) {
-        if self.handshake.keep_alives == KeepAlives::Sparse {
+        if self.is_duplex() {
             self.has_sent_frame = true;
             self.idle_ticks = 0;
         }

@@ -157,7 +157,7 @@ impl Directory {
         // The keys are the peer, the stream, and whether the stream is spare.
         let mut batches: BTreeMap<(NodeId, Option<StreamId>, bool), Vec<Bytes>> = BTreeMap::new();
         for frame in frames {
-            let Some(route) = state.peers.get_mut(&frame.to).and_then(|peer| peer.link.route(&frame)) else { continue };
+            let Some(route) = state.peers.get_mut(&frame.to).map(|peer| peer.link.route(&frame)) else { continue };
             if route.spare.is_some() {
                 batches.entry((frame.to, route.spare, true)).or_default().push(frame.bytes.clone());
             }

@@ -1,7 +1,7 @@
 use std::sync::atomic::Ordering;
 
 use quorate_core::{ClusterId, Incarnation};
-use quorate_member::peer::link::{Handshake, KeepAlives, Side};
+use quorate_member::peer::link::{Handshake, Side};
 
 use super::super::{Lane, queue_bytes_max};
 use super::*;
@@ -26,13 +26,8 @@ async fn frames_are_dropped_without_a_stream_and_above_the_bound() {
     assert_eq!(dropped.get(), 1, "no stream yet");
     let urgent = Arc::<Lane>::default();
     let (mut queue, waiting_bytes) = urgent.open();
-    let handshake = Handshake {
-        kind: Kind::Urgent,
-        side: Side::Dialled,
-        keep_alives: KeepAlives::None,
-        has_tls: false,
-        election_timeout: None,
-    };
+    let handshake =
+        Handshake { kind: Kind::Urgent, side: Side::Dialled, is_duplex: false, has_tls: false, election_timeout: None };
     let open = directory.open_stream(NodeId(5), handshake, &urgent, &Arc::default());
     send(2, false);
     send(3, true);
