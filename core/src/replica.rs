@@ -509,7 +509,9 @@ impl Replica {
     }
 
     fn receive(&mut self, from: NodeId, message: PeerMessage, out: &mut Vec<io::Output>) {
-        if message.needs_membership() && self.reject_removed(from, out) {
+        // Messages from a removed member are answered with `Removed`. That message itself gets no answer. Otherwise two
+        // removed members would reply to each other forever.
+        if message != PeerMessage::Removed && self.reject_removed(from, out) {
             return;
         }
         match message {

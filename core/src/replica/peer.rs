@@ -159,25 +159,6 @@ impl PeerMessage {
     pub fn is_bulk(&self) -> bool {
         matches!(self, Self::Snapshot(_) | Self::Forward { .. })
     }
-
-    /// Returns whether a removed sender gets [`Self::Removed`] in reply, and its message is dropped. That excludes
-    /// `Removed` itself, because two removed members would otherwise reply to each other forever.
-    #[must_use]
-    pub fn needs_membership(&self) -> bool {
-        matches!(
-            self,
-            Self::Raft(_)
-                | Self::Forward { .. }
-                | Self::ReadIndex { .. }
-                | Self::FollowersReadIndex { .. }
-                | Self::ReadIndexReply { .. }
-                | Self::LeaderRequest { .. }
-                | Self::LeaderReply { .. }
-                | Self::Hashes { .. }
-                | Self::Snapshot(_)
-                | Self::SnapshotAck { .. }
-        )
-    }
 }
 
 /// A request that only the leader can answer. It is sent in [`PeerMessage::LeaderRequest`].

@@ -100,9 +100,6 @@ impl Replica {
 
     /// Handles [`PeerMessage::Poll`].
     pub(super) fn on_poll_message(&mut self, from: NodeId, message: PollMessage, out: &mut Vec<Output>) {
-        if self.reject_removed(from, out) {
-            return;
-        }
         let PollMessage { read, boot_id, body } = message;
         let is_own = boot_id == self.config.boot_id; // P2
         let poll = self.polls.open.get_mut(&read).filter(|_| is_own); // P1

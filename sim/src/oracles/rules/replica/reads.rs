@@ -61,8 +61,10 @@ impl Reads {
                     self.confirm(read, index);
                 }
             }
-            Input::Receive { message: PeerMessage::Offer { offer, read: Some(read) }, .. }
-                if offer.boot_id == replica.config().boot_id && self.unanswered.contains(&read) =>
+            Input::Receive { from, message: PeerMessage::Offer { offer, read: Some(read) } }
+                if !replica.members().is_removed(from)
+                    && offer.boot_id == replica.config().boot_id
+                    && self.unanswered.contains(&read) =>
             {
                 self.offered.entry(read).or_insert(offer.index);
                 self.confirm_offered(replica.applied_index());

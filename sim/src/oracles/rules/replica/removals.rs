@@ -22,9 +22,7 @@ impl Removals {
     pub(super) fn observe(&mut self, input: &Input) {
         match input {
             Input::Receive { message: PeerMessage::Removed, .. } => self.is_told = true,
-            Input::Receive { from, message } if message.needs_membership() => {
-                self.sender = self.reported.get(from).copied()
-            }
+            Input::Receive { from, .. } => self.sender = self.reported.get(from).copied(),
             _ => {}
         }
     }
