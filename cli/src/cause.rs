@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub(crate) use self::classify::of_failed_call;
+pub(crate) use self::waiting::why_no_reply;
 use self::waiting::{INQUIRY_TIMEOUT, for_inquiry, why_no_handshake, why_out_of_service, without_tls};
-pub(crate) use self::waiting::{awaited_members, why_no_reply};
 use crate::client::Config;
 use crate::connection::{Channel, ConnectError, Pings};
 use crate::terminal;

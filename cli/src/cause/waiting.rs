@@ -63,12 +63,6 @@ pub(crate) async fn why_no_reply(config: &Config, endpoint: &str, status: &Statu
     }
 }
 
-/// Returns the diagnosis for a member of a new cluster that is waiting for other members, and `None` for any other
-/// server.
-pub(crate) async fn awaited_members(config: &Config, endpoint: &str) -> Option<Cause> {
-    health(&for_inquiry(config), endpoint).await.filter(|it| matches!(it, Problem::AwaitingMembers(_))).map(Cause::from)
-}
-
 /// Returns the diagnosis for a member that closes connections because it is out of room.
 pub(super) async fn why_out_of_service(config: &Config, endpoint: &str) -> Option<Cause> {
     health(&for_inquiry(config), endpoint).await.filter(|it| matches!(it, Problem::OutOfService(_))).map(Cause::from)

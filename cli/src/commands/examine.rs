@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
-use crate::cause::{Cause, DISK_SPACE, MEMORY, awaited_members, of_failed_call, probe, setup, why_no_reply};
+use crate::cause::{Cause, DISK_SPACE, MEMORY, of_failed_call, probe, setup, why_no_reply};
 use crate::client::{Client, Refusal};
 use crate::doctor::{Answer, Cluster, Examined, Member};
 use crate::failure::{Failure, Result};
@@ -270,12 +270,6 @@ async fn examine(client: &Client, endpoint: &str) -> Examination {
         Err(status) => return Err(Refusal::of(&status).map_or_else(|| refused(&status), |it| not_used(endpoint, it))),
         Ok(status) => status,
     };
-    // Older versions answer while they wait for the initial members, and list even the running ones without client URLs.
-    if answer.status.leader == 0
-        && let Some(cause) = awaited_members(one.config(), endpoint).await
-    {
-        return Err(cause);
-    }
     for _ in 0..ASKED {
         let asked = Instant::now();
         one.status(StatusRequest {}).await.map_err(|status| refused(&status))?;

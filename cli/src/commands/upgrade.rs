@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::quorate::upgrade::v1::{Conversion, FinalizeRequest, LevelsRequest, LevelsResponse};
+use quorate_core::entry::BASELINE;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -81,6 +82,14 @@ pub(super) struct Step {
 impl Step {
     /// Returns the sentences that describe a pending step.
     pub(super) fn note(self, program: &str) -> Vec<String> {
+        if self.to <= BASELINE.0 {
+            return vec![
+                format!("An upgrade from feature level {} to {} is pending.", self.from, self.to),
+                format!(
+                    "It completes once all members are running and upgraded, or when you run \"{program} upgrade finalize\"."
+                ),
+            ];
+        }
         vec![
             format!(
                 "An upgrade from feature level {} to {} is pending, and can still be rolled back.",
@@ -98,9 +107,9 @@ impl Step {
 /// The build of Quorate that a member runs.
 pub(super) struct Build {
     pub(super) version: Option<String>,
-    /// The highest feature level that the build supports. Version 0.1.0 does not report it.
+    /// The highest feature level that the build supports. The member may refuse to report it.
     pub(super) level: Option<u32>,
-    /// Whether another member has a higher version or level. Two releases with different levels report version 0.1.1.
+    /// Whether another member has a higher version.
     pub(super) is_old: bool,
 }
 
@@ -150,8 +159,7 @@ impl Levels {
         let version = member.answer.as_ref().ok()?.quorate.clone();
         let level = self.0.get(&member.id)?.as_ref().ok().map(|levels| levels.supported);
         let newest = cluster.answers().filter_map(|answer| answer.quorate.as_deref()).map(version_numbers).max();
-        let is_old = version.as_deref().is_some_and(|version| Some(version_numbers(version)) < newest)
-            || level.is_some_and(|level| level < self.step().to);
+        let is_old = version.as_deref().is_some_and(|version| Some(version_numbers(version)) < newest);
         (version.is_some() || level.is_some()).then_some(Build { version, level, is_old })
     }
 
@@ -166,15 +174,12 @@ impl Levels {
             Ok(answer) => answer,
             Err(cause) => return Some(cause.problem.clone()),
         };
-        match (self.0.get(&member.id)?, &answer.quorate) {
-            (Ok(levels), _) if levels.supported < self.step().to => {
+        match self.0.get(&member.id)? {
+            Ok(levels) if levels.supported < self.step().to => {
                 Some(format!("supports only feature level {}", levels.supported))
             }
-            (Ok(_), _) => (answer.status.leader == 0).then(|| "has no leader".to_owned()),
-            (Err(status), Some(version)) if status.code() == Code::Unimplemented => {
-                Some(format!("still runs Quorate {version}"))
-            }
-            (Err(status), _) => Some(format!("does not report its feature level ({})", status_text(status))),
+            Ok(_) => (answer.status.leader == 0).then(|| "has no leader".to_owned()),
+            Err(status) => Some(format!("does not report its feature level ({})", status_text(status))),
         }
     }
 
@@ -221,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_old_if_another_has_a_higher_version_or_level() {
+    fn a_member_is_old_if_another_has_a_higher_version() {
         let notes = |builds: [(Option<&str>, Option<u32>); 2]| {
             let (mut cluster, mut levels) = (Cluster::default(), Levels(BTreeMap::new()));
             for (id, (version, level)) in (1..).zip(builds) {
@@ -235,20 +240,25 @@ mod tests {
         let newest = (Some("0.10.0"), Some(6));
         assert_eq!(notes([newest, newest]), "");
         assert_eq!(notes([newest, (None, None)]), "", "etcd is not an old release");
-        for (old, runs) in [
-            ((Some("0.9.0"), Some(6)), "version 0.9.0 with feature level 6"),
-            ((Some("0.10.0"), Some(4)), "version 0.10.0 with feature level 4"),
-            ((Some("0.1.0"), None), "version 0.1.0"),
-        ] {
+        for (old, runs) in
+            [((Some("0.9.0"), Some(6)), "version 0.9.0 with feature level 6"), ((Some("0.4.0"), None), "version 0.4.0")]
+        {
             assert_eq!(notes([newest, old]), format!("m2 is not upgraded yet: it runs {runs}."));
         }
+    }
+
+    #[test]
+    fn only_a_level_above_the_baseline_needs_finalizing() {
+        let note = |from, to| Step { from, to }.note("ctl").join(" ");
+        assert!(note(BASELINE.0 - 1, BASELINE.0).contains("completes once all members"));
+        assert!(note(BASELINE.0, BASELINE.0 + 1).contains("can still be rolled back"));
     }
 
     #[test]
     fn a_refusal_names_the_members_that_are_old_or_down() {
         let running = |leader| {
             let status = StatusResponse { leader, ..Default::default() };
-            Ok(Answer { status, quorate: Some("0.1.0".to_owned()), ..Default::default() })
+            Ok(Answer { status, quorate: Some("0.4.0".to_owned()), ..Default::default() })
         };
         let answers = [running(1), running(1), running(1), running(0), Err(Cause::of("connection refused"))];
         let member = |(id, answer)| Member { id, name: format!("m{id}"), is_learner: false, answer };
@@ -258,7 +268,7 @@ mod tests {
         assert_eq!(
             Levels((1..).zip(levels).collect()).refusal(&cluster),
             "cannot finalize the upgrade until every member is running and upgraded: m2 supports only feature level 4; \
-             m3 still runs Quorate 0.1.0; m4 has no leader; m5 refuses connections"
+             m3 does not report its feature level (unknown service); m4 has no leader; m5 refuses connections"
         );
     }
 }

@@ -65,9 +65,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has little memory left for its {{ $labels.by }}"
 
-      # Release ea0107de has no margin, and leaves service as soon as it lacks the needed bytes.
       - alert: QuorateDiskNearlyShort
-        expr: quorate_disk_free_bytes < ((quorate_disk_needed_bytes and quorate_disk_margin_bytes) or 1.25 * quorate_disk_needed_bytes)
+        expr: quorate_disk_free_bytes < quorate_disk_needed_bytes
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -136,8 +136,6 @@ tests:
     input_series:
       - series: 'quorate_disk_free_bytes{job="quorate",instance="a"}'
         values: '110x9 90x20'
-      - series: 'quorate_disk_margin_bytes{job="quorate",instance="a"}'
-        values: '10x30'
       - series: 'quorate_disk_needed_bytes{job="quorate",instance="a"}'
         values: '100x30'
     alert_rule_test:

@@ -154,7 +154,7 @@ impl Archive {
         let older = self.members.iter().filter(|it| it.part != Part::Disabled && it.place().is_none());
         let places =
             older.map(|it| format!("The --archive of {} was not checked, because its version is older.", it.name));
-        let policy = self.policy.as_ref().and_then(|it| it.skipped(&self.members));
+        let policy = self.policy.as_ref().and_then(Policy::skipped);
         self.unchecked.iter().cloned().chain(places).chain(policy).collect()
     }
 }

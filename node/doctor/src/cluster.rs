@@ -284,13 +284,8 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         let member = cluster.members.iter().find(|member| member.id == *id);
         let subject = member.map_or_else(|| "cluster".to_owned(), Member::label);
         let advice = match alarm.as_str() {
-            // Earlier releases also raise the alarm for a full disk.
-            "NOSPACE" if cluster.answers().any(|it| memory_shortage(&it.status).is_some()) => repair.clone(),
             "NOSPACE" if cluster.answers().filter_map(quota_percent).max().is_some_and(|it| it < QUOTA_PERCENT) => {
-                format!(
-                    "the store is below its quota, so check the free space on the member's disk, and run alarm disarm. If the \
-                 alarm returns: {repair}"
-                )
+                format!("the store is below its quota, so run alarm disarm. If the alarm returns: {repair}")
             }
             "NOSPACE" => repair.clone(),
             _ => {

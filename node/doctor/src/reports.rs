@@ -119,9 +119,7 @@ impl Reported {
     /// Combines a member's setup with the figures on its page of metrics.
     pub fn new(setup: Setup, metrics: Option<&Page>) -> Self {
         let metric = |name: &str| metrics?.metric(name);
-        // Release ea0107de has no margin, and leaves service as soon as it lacks the needed bytes.
-        let factor = if metric("quorate_disk_margin_bytes").is_some() { 1.0 } else { 1.25 };
-        let disk = metric("quorate_disk_free_bytes").zip(metric("quorate_disk_needed_bytes").map(|it| it * factor));
+        let disk = metric("quorate_disk_free_bytes").zip(metric("quorate_disk_needed_bytes"));
         let bytes = |name, by| metric(&format!("quorate_memory_{name}_bytes{{by=\"{by}\"}}"));
         let memory = ["index", "clients"].map(|by| bytes("held", by).zip(bytes("limit", by)));
         let is_choked = metric("quorate_leader_choked").is_some_and(|value| value > 0.0);

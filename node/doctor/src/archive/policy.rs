@@ -39,20 +39,16 @@ impl Policy {
                 format!("The archive is {}. Its retention is {}.", encryption(policy), duration(policy.retention_ms))
             }
             Self::OfLeader => {
-                "Each leader uses its own keys and retention until the cluster has feature level 7.".to_owned()
+                "Each leader uses its own keys and retention until all members are running and upgraded.".to_owned()
             }
             Self::Unknown(_) => return None,
         })
     }
 
     /// Describes the settings that could not be checked, if there are any.
-    pub(super) fn skipped(&self, members: &[Seen]) -> Option<String> {
+    pub(super) fn skipped(&self) -> Option<String> {
         match self {
-            Self::Replicated(..) => None,
-            Self::OfLeader => {
-                let has_older = members.iter().any(|it| it.part != Part::Disabled && retention(it).is_none());
-                has_older.then(|| "The retention of older members was not checked.".to_owned())
-            }
+            Self::Replicated(..) | Self::OfLeader => None,
             Self::Unknown(reason) => Some(format!("The archive's keys and retention were not checked: {reason}.")),
         }
     }
