@@ -14,12 +14,11 @@ use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::quorate::quota::v1::ListQuotasRequest;
 use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
-use quorate_core::entry::FEATURE_LEVEL;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use crate::compression::wait_for_format;
-use crate::level::{active_level, finalize};
+use crate::level::{active_level, wait_for_baseline};
 use crate::process::{Node, cluster, released, unpack};
 use crate::v2;
 
@@ -159,7 +158,7 @@ async fn data_directories_of_all_formats_open_whole() {
                 nodes[0].start();
                 nodes[0].wait_ready(starts);
                 check(&nodes[0], hash, lease, 1).await;
-                assert_eq!(active_level(&nodes[0]).await, level, "{release}");
+                wait_for_baseline(&nodes[0]).await;
                 nodes[0].kill();
             }
         }
@@ -167,15 +166,17 @@ async fn data_directories_of_all_formats_open_whole() {
         let folder = tempfile::tempdir().unwrap();
         unpack(&format!("released/{release}/three.tar.xz"), folder.path());
         let mut nodes = released(folder.path(), 3, 3810);
-        nodes.iter_mut().for_each(Node::start);
-        nodes.iter_mut().for_each(|node| node.wait_ready(1));
-        for node in &nodes {
+        // The cluster keeps its level until the last member runs.
+        nodes[..2].iter_mut().for_each(Node::start);
+        nodes[..2].iter_mut().for_each(|node| node.wait_ready(1));
+        for node in &nodes[..2] {
             check(node, three.0, three.1, 3).await;
             assert_eq!(active_level(node).await, level, "{release}");
         }
-        finalize(&nodes[0], "").await.unwrap();
+        nodes[2].start();
+        nodes[2].wait_ready(1);
         for node in &nodes {
-            assert_eq!(active_level(node).await, FEATURE_LEVEL.0);
+            wait_for_baseline(node).await;
             wait_for_format(node, 2).await;
             check(node, three.0, three.1, 3).await;
         }
@@ -217,7 +218,7 @@ async fn merged_tables_and_a_compacted_log_open_whole() {
     assert_eq!(digest(&node, 0).await, "4c8055e6b12fe83c82ce816928fa69f23832c840dd978a6e85646e9b2c557ede");
     assert_eq!(digest(&node, 45_000).await, "399160bbd07faa56d47d0f104e12e3806c9df3402f85e0c0cc25c56b24513b97");
     assert_eq!(newest_hash(&node).await, (524_922_559, 56_002));
-    assert_eq!(active_level(&node).await, 3);
+    wait_for_baseline(&node).await;
 }
 
 /// One v2 key was written before the merges, and one after them.
@@ -229,7 +230,7 @@ async fn merged_tables_with_v2_keys_open_whole() {
     assert_eq!(digest(&node, 0).await, "c51866432f28a5a96f5824fa3d809cf9eb3987e5f221ad114f000f8204705f71");
     assert_eq!(digest(&node, 45_000).await, "6967064f5d761a4392c44b5576b09d86fedb6856123513d6768a48e0b52f44c8");
     assert_eq!(newest_hash(&node).await, (525_403_913, 56_002));
-    assert_eq!(active_level(&node).await, 4);
+    wait_for_baseline(&node).await;
     let expected: Value = serde_json::from_str(include_str!("released/format-1-1f126044/one-merged.v2.json")).unwrap();
     assert_eq!(v2::keys(&node, "GET /?recursive=true&sorted=true", ""), expected);
 }
@@ -238,7 +239,7 @@ async fn merged_tables_with_v2_keys_open_whole() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: unpacks and reads large stores"]
 async fn merged_compressed_tables_open_whole() {
-    for (release, level, _) in RELEASES.into_iter().filter(|(release, ..)| !release.starts_with("format-1-")) {
+    for (release, ..) in RELEASES.into_iter().filter(|(release, ..)| !release.starts_with("format-1-")) {
         let folder = tempfile::tempdir().unwrap();
         let node = start_merged(release, folder.path());
         let digests = [
@@ -247,7 +248,7 @@ async fn merged_compressed_tables_open_whole() {
         ];
         assert_eq!([digest(&node, 0).await, digest(&node, 45_000).await], digests, "{release}");
         assert_eq!(newest_hash(&node).await, (2_324_582_392, 56_002), "{release}");
-        assert_eq!(active_level(&node).await, level, "{release}");
+        wait_for_baseline(&node).await;
         let file = format!("{}/tests/released/{release}/one-merged.v2.json", env!("CARGO_MANIFEST_DIR"));
         let expected: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
         assert_eq!(v2::keys(&node, "GET /?recursive=true&sorted=true", ""), expected, "{release}");
