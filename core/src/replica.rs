@@ -51,6 +51,7 @@ mod membership;
 mod offer;
 mod pace;
 mod peer;
+mod peer_encoding;
 mod proposal;
 mod publication;
 mod queue;

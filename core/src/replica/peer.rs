@@ -1,6 +1,5 @@
 //! The messages that members exchange. Raft's own messages are defined in [`raft`] and wrapped here.
 
-mod encoding;
 #[cfg(test)]
 mod tests;
 
