@@ -9,6 +9,8 @@ use quorate_launcher::Member;
 use quorate_server::config::{CommandLine, MemberConfig};
 use quorate_server::launch::{Running, launch_member};
 
+use super::command::run;
+
 pub(crate) struct Server {
     /// What `--endpoints` takes.
     pub(crate) endpoint: String,
@@ -42,4 +44,15 @@ impl Server {
     pub(crate) async fn stop(&mut self) {
         self.running.take().expect("it runs").stop(Duration::ZERO).await;
     }
+}
+
+/// Otherwise the member of a finished test would lose its directory, and exit the whole test program.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dropped_member_releases_its_directory() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = Server::start(folder.path()).await;
+    assert_eq!(run(&server.endpoint, &["put", "k", "v"]).1, "OK\n");
+    server.running = None;
+    tokio::time::timeout(Duration::from_secs(30), server.resume()).await.expect("the directory is free");
+    assert_eq!(run(&server.endpoint, &["get", "k"]).1, "k\nv\n");
 }

@@ -133,7 +133,8 @@ type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The boxed future of a member that is starting.
 pub(crate) type Launching<'a> = Pin<Box<dyn Future<Output = Result<Running, LaunchError>> + 'a>>;
 
-/// A running member with its listeners and background tasks.
+/// A running member with its listeners and background tasks. Dropping it stops the member without a handover, and blocks
+/// until its pending writes have finished. Prefer [`Running::stop`].
 pub struct Running {
     member: Member<Rows>,
     /// The client listeners. Each exits once its connections are drained.
@@ -461,13 +462,22 @@ impl Running {
             if let Some(audit) = &self.activity.audit {
                 audit.flush().await;
             }
-            if let Some(archiving) = self.archiving {
+            if let Some(archiving) = self.archiving.take() {
                 archiving.finish().await;
             }
-            if let Some(spans) = self.spans {
+            if let Some(spans) = self.spans.take() {
                 spans.stop().await;
             }
         })
+    }
+}
+
+impl Drop for Running {
+    /// The threads must stop writing before the data directory is unlocked, or deleted by its owner.
+    fn drop(&mut self) {
+        self.background_tasks.iter().for_each(tokio::task::AbortHandle::abort);
+        self.member.halt();
+        self.directory.close();
     }
 }
 

@@ -571,9 +571,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.driver.with(|worker| worker.driver.clients_gone());
         self.begin_stop(handover_timeout);
         self.reached(Phase::Stopped).await;
-        self.shared.driver.with(DriverWorker::stop);
-        self.shared.driver.close();
-        let threads = std::mem::take(&mut *self.shared.threads.lock().expect("no holder panics"));
+        let threads = self.end_threads();
         let joined = tokio::task::spawn_blocking(move || {
             for thread in threads {
                 let _ = thread.join();
@@ -585,6 +583,24 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
                  start recovers from the write-ahead log"
             ));
         }
+    }
+
+    /// Stops the threads without a handover, and blocks for up to [`STOP_TIMEOUT`] while they finish their writes.
+    pub(crate) fn halt(&self) {
+        let (threads, began) = (self.end_threads(), std::time::Instant::now());
+        while !threads.iter().all(JoinHandle::is_finished) && began.elapsed() < STOP_TIMEOUT {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Tells the threads to exit after their queued work, and returns them. A second call returns none.
+    fn end_threads(&self) -> Vec<JoinHandle<()>> {
+        let threads = std::mem::take(&mut *self.shared.threads.lock().expect("no holder panics"));
+        if !threads.is_empty() {
+            self.shared.driver.with(DriverWorker::stop);
+            self.shared.driver.close();
+        }
+        threads
     }
 }
 
