@@ -5,14 +5,25 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
+use std::time::{Duration, Instant};
 
 use quorate_launcher::programs;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, tcgetattr};
+use signal_hook::consts::SIGINT;
+use signal_hook::flag::register_conditional_default;
+
+/// How long a test waits for a process to exit or to write a file.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn quoratectl(endpoint: &str, words: &[&str]) -> Command {
+    // A script's background job ignores SIGINT, and its children inherit that. They do not inherit a handler.
+    static HANDLER: Once = Once::new();
+    HANDLER.call_once(|| _ = register_conditional_default(SIGINT, Arc::new(AtomicBool::new(true))).unwrap());
     let mut command = programs::command(env!("CARGO_BIN_EXE_quoratectl"));
     command.arg(format!("--endpoints={endpoint}")).args(words).env("TERM", "xterm").stdin(Stdio::null());
     command
@@ -55,7 +66,7 @@ impl Going {
 
     /// Waits for the end, which it comes to by itself.
     pub(crate) fn wait(&mut self) -> i32 {
-        code(self.child.wait().unwrap())
+        wait_for_exit(&mut self.child)
     }
 }
 
@@ -66,14 +77,24 @@ impl Drop for Going {
     }
 }
 
-fn code(status: ExitStatus) -> i32 {
+/// Returns the exit code, or the signal's number below zero.
+fn wait_for_exit(child: &mut Child) -> i32 {
+    wait_until("the process exits", || child.try_wait().unwrap().is_some());
+    let status = child.wait().unwrap();
     status.code().unwrap_or_else(|| -status.signal().unwrap())
 }
 
 /// Waits until the file at `path` contains `text`.
 pub(crate) fn wait_for(path: &Path, text: &str) {
-    while !std::fs::read_to_string(path).is_ok_and(|found| found.contains(text)) {
-        std::thread::sleep(std::time::Duration::from_millis(10));
+    let is_written = || std::fs::read_to_string(path).is_ok_and(|found| found.contains(text));
+    wait_until(&format!("{} contains {text:?}", path.display()), is_written);
+}
+
+fn wait_until(condition: &str, mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {condition}");
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
@@ -138,7 +159,7 @@ impl OnTerminal {
 
     /// Waits for the end: the exit code, and all that the terminal has shown.
     pub(crate) fn finish(mut self) -> (i32, String) {
-        let code = code(self.child.wait().unwrap());
+        let code = wait_for_exit(&mut self.child);
         // A mark behind all that the process has written: reading would otherwise wait for more.
         self.terminal.write_all(b"<end>").unwrap();
         self.wait_for("<end>");

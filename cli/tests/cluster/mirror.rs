@@ -38,7 +38,6 @@ async fn a_mirror_has_all_keys_and_follows_after_either_side_was_away() {
     wait_for(&copy.endpoint, "copy/3", "three");
     let all = run(&copy.endpoint, &["get", "", "--prefix"]).1;
     assert_eq!(all, "copy/2\nchanged\ncopy/3\nthree\n");
-    // Not SIGINT: what a shell starts in the background ignores it.
     assert_eq!(mirror.end(Signal::TERM), -15);
 }
 
