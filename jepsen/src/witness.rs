@@ -219,16 +219,15 @@ impl Checker {
 pub struct Watermarks<'a> {
     /// The oldest revision that can still be referred to.
     pub oldest_revision: Revision,
-    /// An operation with an unknown outcome that was invoked before this time will never take effect, unless it already
-    /// has.
-    pub lost_before: u64,
+    /// Returns whether an operation with an unknown outcome will never take effect, unless it already has.
+    pub is_lost: &'a dyn Fn(&Operation) -> bool,
     /// Returns whether the lease had ended before the given time and will never be granted again.
     pub is_lease_over: &'a dyn Fn(LeaseId, u64) -> bool,
 }
 
 impl Watermarks<'_> {
     /// Watermarks that allow nothing to be discarded.
-    pub const NONE: Self = Self { oldest_revision: Revision(1), lost_before: 0, is_lease_over: &|_, _| false };
+    pub const NONE: Self = Self { oldest_revision: Revision(1), is_lost: &|_| false, is_lease_over: &|_, _| false };
 }
 
 impl Violation {

@@ -238,7 +238,8 @@ fn lost_operations_are_truncated_unless_they_took_effect() {
     };
     script.history.observe(script.now + 1, Observation::Put(late));
     let witness = script.checker.check(&script.history).unwrap();
-    let watermarks = Watermarks { oldest_revision: witness.kv.revision(), lost_before: 1, ..Watermarks::NONE };
+    let watermarks =
+        Watermarks { oldest_revision: witness.kv.revision(), is_lost: &|it| it.invoked.time < 1, ..Watermarks::NONE };
     assert!(script.checker.checkpoint(&mut script.history, witness, &watermarks));
     assert_eq!(script.history.operations().count(), 0);
     script.did(put("c", None), Ok(Response::Put(PutResult { revision: Revision(6), prev_kv: None })));

@@ -21,6 +21,7 @@ pub(crate) mod catch_up;
 pub(crate) mod class;
 pub mod consensus;
 mod conversion;
+mod decided;
 pub(crate) mod disk_space;
 pub(crate) mod divergence;
 pub(crate) mod failover;

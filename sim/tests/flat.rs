@@ -1,5 +1,4 @@
-//! The memory that a run needs does not grow with its duration, as long as its history is compacted and its members
-//! recover.
+//! The memory that a run needs does not grow with its duration, as long as its history is compacted.
 
 use quorate_sim::Scheduler::Queue;
 use quorate_sim::swarm::Setup;
@@ -20,5 +19,18 @@ fn a_long_run_keeps_no_more_operations_than_a_short_one() {
             "seed {seed} keeps {}",
             totals.retained_operations_max
         );
+    }
+}
+
+/// In seed 15, nothing commits during the faults. In seed 18, some member is nearly always down or has its whole log.
+#[test]
+#[ignore = "slow: simulates long runs"]
+fn a_run_that_seldom_commits_forgets_its_lost_writes() {
+    for (seed, retained_max) in [(15, 12_000), (18, 4_500)] {
+        let report = Queue.run(Setup::draw_with(seed, Some(900 * SECOND)), false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        let totals = report.totals;
+        assert!(totals.unknown > 2 * retained_max, "seed {seed} has few unknown outcomes: {totals}");
+        assert!(totals.retained_operations_max < retained_max, "seed {seed} keeps {}", totals.retained_operations_max);
     }
 }

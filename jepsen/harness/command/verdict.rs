@@ -267,7 +267,7 @@ impl Verdict {
         let lost_before = self.now.saturating_sub(LOST_AFTER_NANOS);
         self.leases.retain(|_, until| *until >= since.min(lost_before));
         let is_lease_over = &|lease, _| !self.leases.contains_key(&lease);
-        let watermarks = Watermarks { oldest_revision, lost_before, is_lease_over };
+        let watermarks = Watermarks { oldest_revision, is_lost: &|it| it.invoked.time < lost_before, is_lease_over };
         self.checker.checkpoint(&mut self.history, witness, &watermarks);
     }
 

@@ -34,7 +34,7 @@ impl Checkpoint {
             let is_explained = match &operation.status {
                 Status::Returned(response) => response.revision() <= to,
                 Status::Pending => {
-                    let is_lost = operation.invoked.time < watermarks.lost_before && !authors.contains(&id);
+                    let is_lost = (watermarks.is_lost)(operation) && !authors.contains(&id);
                     !may_write(&operation.op) || took_effect.contains(&id) || is_lost
                 }
                 Status::Refused(_) => !witness.tentative_refusals.contains(&id),

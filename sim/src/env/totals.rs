@@ -20,7 +20,7 @@ macro_rules! totals {
                 #[doc = concat!("The group of counters for `", stringify!($part), "`.")]
                 pub $part: $counters,
             )*
-            /// The most operations that a run kept in memory after a check of its history. Not printed.
+            /// The most operations that a run kept in memory after a check of its history. It is a maximum, so it has no label.
             pub retained_operations_max: u64,
         }
 
@@ -160,7 +160,7 @@ impl fmt::Display for Totals {
         for (label, value) in self.labelled() {
             writeln!(f, "  {label:<28}{value:>12}")?;
         }
-        Ok(())
+        writeln!(f, "  {:<28}{:>12}", "most operations kept", self.retained_operations_max)
     }
 }
 

@@ -207,6 +207,7 @@ impl Host<'_> {
                     reference.check_applied(member, &applied)?;
                 }
                 self.oracles.checked.observe_state(applied.index, applied.compacted);
+                self.oracles.decided.observe_state(now, applied.index, applied.revision);
                 let through = changes.partition_point(|change| change.revision <= applied.revision);
                 self.oracles.history.record_revisions(
                     self.env,

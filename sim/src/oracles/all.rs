@@ -1,6 +1,7 @@
 //! The list of all oracles that keep state, and the events that several of them observe.
 
 use quorate_core::{NodeId, Revision};
+use quorate_jepsen::history::Operation;
 use quorate_jepsen::witness::{Watermarks, Witness};
 
 use super::archive::ArchiveOracle;
@@ -9,6 +10,7 @@ use super::catch_up::CatchUps;
 use super::class::Suspicions;
 use super::consensus::Consensus;
 use super::conversion::Conversions;
+use super::decided::Decided;
 use super::disk_space::DiskSpace;
 use super::divergence::Divergence;
 use super::failover::Failover;
@@ -49,6 +51,7 @@ pub(crate) struct Oracles {
     pub(crate) checked: CheckedPrefix,
     pub(crate) consensus: Consensus,
     pub(crate) deep_checks: DeepChecks,
+    pub(crate) decided: Decided,
     pub(crate) disk_space: DiskSpace,
     pub(crate) conversion: Conversions,
     pub(crate) divergence: Divergence,
@@ -86,6 +89,7 @@ impl Oracles {
             checked: CheckedPrefix::default(),
             consensus: Consensus::default(),
             deep_checks: DeepChecks::new(setup.machines()),
+            decided: Decided::default(),
             disk_space: DiskSpace::default(),
             conversion: Conversions::default(),
             divergence: Divergence::default(),
@@ -143,9 +147,12 @@ impl Oracles {
     ) -> bool {
         let (index, compacted) = self.checked.advance_horizon(env, &self.consensus, now);
         let oldest = self.leases.awaited_revisions().chain(awaited).fold(compacted, Revision::min);
-        let lost = self.checked.decided_before(index).saturating_sub(PROPOSAL_LIFETIME_MAX);
+        let lost = self.decided.advance(now, self.history.newest_revision);
+        // The oracles see neither the logs of etcd's members, nor which entries a power cut without syncs has lost.
+        let sees_logs = !env.setup.is_migration() && !env.setup.skips_fsync();
+        let is_lost = |operation: &Operation| sees_logs && lost.contains(operation);
         let is_over = |lease, before| self.leases.has_ended_before(lease, before);
-        let watermarks = Watermarks { oldest_revision: oldest, lost_before: lost, is_lease_over: &is_over };
+        let watermarks = Watermarks { oldest_revision: oldest, is_lost: &is_lost, is_lease_over: &is_over };
         if !self.checked.checkpoint(&mut self.history.recorded, witness, &watermarks) {
             return false;
         }
@@ -155,7 +162,7 @@ impl Oracles {
         self.divergence.prune(index);
         if let Some(reference) = &mut self.reference {
             reference.prune(index.min(self.space.prune(now.saturating_sub(LEASE_MEMORY))));
-            reference.prune_v2(lost);
+            reference.prune_v2(if sees_logs { lost.before } else { 0 });
         }
         true
     }
@@ -174,10 +181,6 @@ impl Oracles {
         env.totals.joint_changes = self.membership.joint_changes;
     }
 }
-
-/// A proposal reaches a log within this time after it was sent, or never. No pause or slow clock delays it for
-/// longer.
-const PROPOSAL_LIFETIME_MAX: Nanos = 120 * SECOND;
 
 /// How long the oracles remember ended leases and requests for space, because members that were down may still
 /// report them.

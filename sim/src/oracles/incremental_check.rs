@@ -28,10 +28,6 @@ pub(crate) struct CheckedPrefix {
     next: usize,
     /// Each compacted revision, with the first index whose state has it, in ascending order.
     compactions: VecDeque<(LogIndex, Revision)>,
-    /// Times at which all members were running, each with the highest last index of their logs, in ascending order.
-    last_indexes: VecDeque<(Nanos, LogIndex)>,
-    /// No proposal from before this time is still undecided.
-    proposals_decided: Nanos,
     horizon: Horizon,
     next_horizon: Horizon,
 }
@@ -43,8 +39,6 @@ impl Default for CheckedPrefix {
             checker: Checker::default(),
             next: EVENTS_PER_CHECK,
             compactions: VecDeque::new(),
-            last_indexes: VecDeque::new(),
-            proposals_decided: 0,
             horizon: beginning,
             next_horizon: beginning,
         }
@@ -118,16 +112,6 @@ impl CheckedPrefix {
         }
     }
 
-    /// Returns a time before which every proposal is decided: either committed at or before `index`, or lost. Every log
-    /// must begin after entry `index`.
-    pub(crate) fn decided_before(&mut self, index: LogIndex) -> Nanos {
-        while let Some((at, _)) = self.last_indexes.front().filter(|(_, last)| *last <= index) {
-            self.proposals_decided = *at;
-            self.last_indexes.pop_front();
-        }
-        self.proposals_decided
-    }
-
     /// Returns the oldest state that any member can return to, from its stored state or by replaying some member's log.
     fn oldest_recoverable_state(&mut self, env: &mut Env, consensus: &Consensus, now: Nanos) -> Horizon {
         let mut index = consensus.last_committed();
@@ -137,13 +121,6 @@ impl CheckedPrefix {
             }
             let durable = machine.backends.durable().unwrap_or(index);
             index = index.min(durable).min(machine.log_start);
-        }
-        let machines = env.machines.iter().filter(|machine| machine.id.is_some());
-        let last_indexes = machines.map(|machine| Some(machine.process.as_ref()?.status().last));
-        if let Some(last) =
-            last_indexes.collect::<Option<Vec<LogIndex>>>().and_then(|last_indexes| last_indexes.into_iter().max())
-        {
-            self.last_indexes.push_back((now, last));
         }
         Horizon { at: now, index, compacted: self.compacted_at(index).max(Revision(1)) }
     }

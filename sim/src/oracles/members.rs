@@ -122,6 +122,7 @@ impl Oracles {
         env.situations.note_if(is_awaited, Situation::FollowerFromDisk);
         env.situations.note_if(raft.awaited_by(Reader::Applier).is_some(), Situation::ApplierFromDisk);
         self.disk_space.observe_turn(process);
+        self.decided.observe_log(now, raft.status().last, raft.entries_after(raft.status().commit));
         if is_deep {
             self.suspicions.tolerate(memory::check_log(member, raft, process.replica().applied_index()))?;
         }
@@ -187,6 +188,7 @@ impl Oracles {
             match item {
                 Committed::Entries(term, entries) => {
                     self.consensus.check_commit(member, term, &entries)?;
+                    entries.iter().for_each(|entry| _ = self.decided.observe_entry(now, entry));
                     self.level.check_commit(&entries)?;
                     self.level.check_requested()?;
                     self.check_committed_entries(env, now, &entries)?;
