@@ -3,6 +3,7 @@
 //! `faults.rs` applies the faults that need no state. A fault that waits for the right moment has its own type and
 //! file, and a field in [`Nemesis`].
 
+use self::aim::Aim;
 use self::faults::apply_fault;
 use self::former_member::FormerMember;
 use self::late_frames::LateFrames;
@@ -17,9 +18,10 @@ use crate::env::event::FaultEnd;
 use crate::env::member::sizes::Memory;
 use crate::env::timeline::{TimedEvent, TimelineEvent};
 use crate::oracles::Oracles;
-use crate::plan::schedule::{Fault, ScheduledFault};
+use crate::plan::schedule::Fault;
 use crate::plan::swarm::{Setup, Stream};
 
+mod aim;
 mod effects;
 pub(crate) mod faults;
 pub(crate) mod former_member;
@@ -33,10 +35,10 @@ pub(crate) mod stragglers;
 pub(crate) mod traffic;
 mod transitions;
 pub(crate) mod upgrades;
-mod whole_run;
 
 /// All faults that keep state.
 pub(crate) struct Nemesis {
+    pub(crate) aim: Aim,
     pub(crate) former_member: FormerMember,
     pub(crate) late_frames: LateFrames,
     pub(crate) leader_disruption: LeaderDisruption,
@@ -48,6 +50,7 @@ pub(crate) struct Nemesis {
 impl Nemesis {
     pub(crate) fn new(setup: &Setup) -> Self {
         Self {
+            aim: Aim::new(setup.stream(Stream::Process, 9_000)),
             former_member: if setup.has_former_data { FormerMember::Awaited } else { FormerMember::Over },
             late_frames: LateFrames::new(setup.machines()),
             leader_disruption: LeaderDisruption::new(setup.stream(Stream::Schedule, 99)),
@@ -64,15 +67,17 @@ impl Nemesis {
         self.transitions.reseed(sample);
     }
 
-    /// Injects fault `number` of the schedule, unless the cluster is healed.
-    pub(crate) fn run_scheduled_fault(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, number: usize) {
-        let scheduled: ScheduledFault = env.setup.schedule[number];
-        if env.is_healed {
-            return;
-        }
-        let position = env.setup.schedule[..number].iter().filter(|it| !it.fault.needs_whole_run()).count();
-        env.trace.event(now, Kind::Cluster, 0, position as u64, &[], || scheduled.to_string());
-        self.inject(env, oracles, now, scheduled.fault);
+    /// Injects a fault of the schedule, and logs whether it has happened. Returns false if it is skipped.
+    pub(crate) fn inject_scheduled(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
+        let time_left = env.setup.duration.saturating_sub(now);
+        let has_happened = match fault.needs_whole_run() {
+            true if env.stage.is_final() || time_left == 0 => false,
+            true => self.inject(env, oracles, now, fault.map_spans(|span| span.min(time_left))),
+            false => self.inject(env, oracles, now, fault),
+        };
+        let text = || if has_happened { fault.to_string() } else { format!("skipped: {fault}") };
+        env.trace.event(now, Kind::Cluster, 0, has_happened.into(), &[], text);
+        has_happened
     }
 
     /// Injects a fault, counts it, and adds it to the timeline. Returns false if the fault is skipped.
@@ -90,7 +95,10 @@ impl Nemesis {
 
     /// Applies a fault. Returns false if it is skipped.
     pub(crate) fn apply(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
-        if !apply_fault(env, oracles, now, fault) {
+        let straggles = |member| self.stragglers.planned.iter().any(|(other, _)| *other == member);
+        if matches!(fault, Fault::Straggler { member, .. } if straggles(member))
+            || !apply_fault(env, oracles, now, fault)
+        {
             return false;
         }
         match fault {
@@ -98,6 +106,7 @@ impl Nemesis {
             Fault::IsolateLeaders { after, span } => self.leader_isolation.begin(now, after, span),
             Fault::DisruptTransitions { span } => self.transitions.begin(now, span),
             Fault::Straggler { member, impairment } => self.stragglers.planned.push((member, impairment)),
+            Fault::Outage { place, ailment } => _ = self.stragglers.outage.insert(place, ailment),
             _ => {}
         }
         true

@@ -9,6 +9,8 @@ pub(crate) mod draw;
 pub(crate) mod migration;
 mod planned;
 pub(crate) mod recorded;
+#[cfg(test)]
+mod reference;
 pub mod schedule;
 pub(crate) mod scheduler;
 pub mod script;

@@ -27,7 +27,6 @@ use crate::oracles::class::Tolerance;
 use crate::oracles::divergence::check_divergence_detected;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::Answer;
-use crate::plan::schedule::ScheduledFault;
 use crate::plan::swarm::Setup;
 use crate::plan::swarm::small_disks::space_stream;
 
@@ -35,6 +34,7 @@ pub(crate) mod embedding;
 mod history_check;
 #[cfg(madsim)]
 pub(crate) mod nodes;
+mod schedule;
 #[cfg(test)]
 mod tests;
 
@@ -50,6 +50,8 @@ pub(crate) struct World {
     final_phase: FinalPhase,
     /// The etcd members and the operator, if the run is a migration.
     pub(crate) migration: Option<Box<Migration>>,
+    /// Whether each fault of the schedule has happened. The aimed faults follow the others.
+    happened: Vec<bool>,
     /// The buffer for [`Host::actions`].
     actions: Option<Box<Actions>>,
     /// The current simulated second, and the number of events in it so far.
@@ -68,6 +70,7 @@ impl World {
         let actors = Actors::new(&mut env);
         let migration = Migration::start(&mut env);
         let mut world = Self {
+            happened: vec![false; env.setup.schedule.len() + env.setup.aimed_faults.len()],
             env,
             oracles,
             nemesis,
@@ -85,7 +88,7 @@ impl World {
 
     /// Sets up the simulation of a whole run. Its thresholds stay in effect on this thread, so the run needs a thread of its own.
     pub(crate) fn planned(setup: Setup, recording: Recording) -> Self {
-        if let Some(disks) = setup.small_disks() {
+        if let Some(disks) = setup.small_disks {
             Knob::SentByteWeight.set(disks.byte_weight());
         }
         setup.thresholds.iter().for_each(|(knob, value)| knob.set(*value));
@@ -105,12 +108,15 @@ impl World {
             let event = if is_former { Event::FormerMemberStep } else { Event::Start { member, epoch: 0 } };
             env.events.push(at, queue::NEMESIS, event);
         }
-        for member in (0..env.machines.len()).filter(|_| env.setup.small_disks().is_some()) {
+        for member in (0..env.machines.len()).filter(|_| env.setup.small_disks.is_some()) {
             let at = space_stream(env.setup.seed, 1_200 + member).below(100 * MILLI);
             env.events.push(at, queue::member(member, 4), Event::CheckDisk { member });
         }
-        for (number, fault) in env.setup.schedule.iter().enumerate().filter(|(_, it)| !it.fault.needs_whole_run()) {
+        for (number, fault) in env.setup.schedule.iter().enumerate() {
             env.events.push(fault.at, queue::SCHEDULE, Event::ScheduledFault(number));
+        }
+        if let Some(first) = env.setup.aimed_faults.first() {
+            env.events.push(first.at, queue::SCHEDULE, Event::AimedFault(0));
         }
         self.actors.schedule(env);
         env.events.push(env.setup.duration, queue::NEMESIS, Event::FinalPhaseStep);
@@ -141,12 +147,7 @@ impl World {
         self.actors.failover_clients.start(&mut self.env);
         archive::begin(&mut self.env, &mut self.oracles);
         if !self.env.is_embedded {
-            let now = self.now();
-            for &ScheduledFault { at, fault } in self.env.setup.schedule.iter().filter(|it| it.fault.needs_whole_run())
-            {
-                self.env.events.push(at.max(now), queue::WHOLE_RUN_FAULTS, Event::WholeRunFault(fault));
-            }
-            self.env.events.push(now, queue::TICKS, Event::Tick);
+            self.env.events.push(self.now(), queue::TICKS, Event::Tick);
         }
     }
 
@@ -237,6 +238,11 @@ impl World {
         let mut scene = migration.scene(env, oracles);
         match event {
             Event::FinalPhaseStep => scene.run_final_phase(final_phase, nemesis, actors).map(|()| None),
+            Event::ScheduledFault(number) => {
+                let rest = scene.intercept(event)?;
+                self.happened[number] |= rest.is_none();
+                Ok(rest)
+            }
             event => scene.intercept(event),
         }
     }
@@ -340,14 +346,8 @@ impl World {
             }
 
             // Faults
-            Event::ScheduledFault(number) => nemesis.run_scheduled_fault(env, oracles, now, number),
-            Event::WholeRunFault(fault) => {
-                if nemesis.inject_in_whole_run(env, oracles, now, fault)?
-                    && let Some(proxy) = &mut actors.proxy
-                {
-                    proxy.suffer(env, oracles, now, fault)?;
-                }
-            }
+            Event::ScheduledFault(number) => self.run_scheduled_fault(now, number)?,
+            Event::AimedFault(number) => self.run_aimed_fault(now, number)?,
             Event::Tick => {
                 if env.stage.clients_are_active() || env.measures_indexes {
                     env.events.push(now + 100 * MILLI, queue::TICKS, Event::Tick);

@@ -40,7 +40,7 @@ const CASES: [(Mutant, Mutant, u64, u64); 18] = [
 
 /// The oracle that reports a violation.
 fn noticed_by(seed: u64, seconds: u64) -> Option<&'static str> {
-    let report = Queue.run(Setup::draw_with(seed, Some(seconds * SECOND)), false);
+    let report = Queue.run(Setup::draw(seed, Some(seconds * SECOND)), false);
     report.violation.map(|(violation, _)| violation.oracle)
 }
 

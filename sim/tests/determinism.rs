@@ -5,7 +5,7 @@ use quorate_sim::swarm::Setup;
 use quorate_sim::time::SECOND;
 
 fn setup(seed: u64) -> Setup {
-    Setup::draw_with(seed, Some(15 * SECOND))
+    Setup::draw(seed, Some(15 * SECOND))
 }
 
 #[test]

@@ -7,7 +7,7 @@ use quorate_sim::time::SECOND;
 #[test]
 #[ignore = "slow: simulates a long run"]
 fn a_long_run_keeps_no_more_operations_than_a_short_one() {
-    let setups = [3, 10].map(|seed| (seed, Setup::draw_with(seed, Some(900 * SECOND))));
+    let setups = [3, 10].map(|seed| (seed, Setup::draw(seed, Some(900 * SECOND))));
     assert!(setups.iter().any(|(_, setup)| setup.control_plane.is_some()), "no seed has a control plane");
     for (seed, setup) in setups {
         let report = Queue.run(setup, false);

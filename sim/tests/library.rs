@@ -37,7 +37,7 @@ fn an_evening_is_the_same_every_time() {
 
 #[test]
 fn a_cluster_that_makes_no_sense_is_refused_and_one_of_five_survives_two() {
-    let config = |members| Config { seed: 5, members, schedule: Vec::new() };
+    let config = |members| Config { seed: 5, members, ..Config::default() };
     simulate(5, move || async move {
         assert!(Cluster::start(config(0)).is_err());
         assert!(Cluster::start(config(8)).is_err());

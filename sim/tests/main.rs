@@ -13,6 +13,7 @@ mod nodes;
 mod page;
 mod proxy;
 mod results;
+mod scenarios;
 mod schedules;
 mod script;
 mod search;

@@ -21,7 +21,7 @@ const CONTROLS: [[fn(NodeId); 2]; 3] = [
 
 /// Starts three members, and returns a client of each.
 async fn start(scheduler: Scheduler, seed: u64) -> (Cluster, [Client; 3]) {
-    let cluster = Cluster::start_on(scheduler, Config { seed, ..Config::default() }).unwrap();
+    let cluster = Cluster::start(Config { seed, scheduler, ..Config::default() }).unwrap();
     sleep(4 * SECOND).await;
     let clients = clients(&cluster);
     (cluster, clients)

@@ -130,7 +130,7 @@ fn open(browser: &str, path: &Path) -> String {
 #[ignore = "needs chromium"]
 fn a_browser_shows_the_page_and_its_controls_work() {
     let browser = browser();
-    let setup = Setup::draw_with(4, Some(10 * SECOND));
+    let setup = Setup::draw(4, Some(10 * SECOND));
     let mut report =
         Queue.run_recorded(setup.clone(), Recording { timeline: true, frames: true, ..Recording::default() });
     let mut timeline = report.timeline.take().expect("asked for");

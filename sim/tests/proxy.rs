@@ -8,7 +8,7 @@ use quorate_sim::time::SECOND;
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
 fn a_run_with_a_proxy_is_deterministic() {
-    let setup = (0..).map(|seed| Setup::draw_with(seed, Some(10 * SECOND))).find(|setup| setup.proxy().is_some());
+    let setup = (0..).map(|seed| Setup::draw(seed, Some(10 * SECOND))).find(|setup| setup.proxy.is_some());
     let hash = || Queue.run(setup.clone().unwrap(), false).hash;
     assert_eq!(hash(), hash());
 }
@@ -19,10 +19,10 @@ fn a_run_with_a_proxy_is_deterministic() {
 #[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
 fn clients_of_a_proxy_get_what_members_would_give_them() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let setups = (number("QUORATE_PROXY_FROM", 0)..).map(|seed| Setup::draw_with(seed as u64, Some(20 * SECOND)));
+    let setups = (number("QUORATE_PROXY_FROM", 0)..).map(|seed| Setup::draw(seed as u64, Some(20 * SECOND)));
     let mut totals = Totals::default();
     let seeds = number("QUORATE_PROXY_SEEDS", 14);
-    for (done, setup) in setups.filter(|setup| setup.proxy().is_some()).take(seeds + 50).enumerate() {
+    for (done, setup) in setups.filter(|setup| setup.proxy.is_some()).take(seeds + 50).enumerate() {
         if done >= seeds && totals.proxy.cache_hits > 0 {
             break;
         }

@@ -14,7 +14,7 @@ fn expect_no_violation(mut setup: Setup, lines: &str) {
 }
 
 fn seed(seed: u64) -> Setup {
-    Setup::draw_with(seed, Some(10 * SECOND))
+    Setup::draw(seed, Some(10 * SECOND))
 }
 
 #[test]

@@ -12,7 +12,7 @@ use quorate_sim::timeline::TimelineEvent::RequestSent;
 #[ignore = "slow: simulates several runs"]
 fn a_recorded_script_can_be_printed_parsed_and_repeated() {
     for seed in [1, 4] {
-        let mut setup = Setup::draw_with(seed, Some(15 * SECOND));
+        let mut setup = Setup::draw(seed, Some(15 * SECOND));
         // The actions of contenders and controllers are not recorded.
         setup.control_plane.iter_mut().for_each(|plane| plane.controllers = 0);
         setup.contest.iter_mut().for_each(|contest| contest.contenders = 0);
@@ -49,7 +49,7 @@ fn a_recorded_script_can_be_printed_parsed_and_repeated() {
 #[test]
 #[ignore = "slow: simulates several runs"]
 fn recording_a_timeline_changes_nothing() {
-    let setup = Setup::draw_with(2, Some(10 * SECOND));
+    let setup = Setup::draw(2, Some(10 * SECOND));
     let recording = Recording { timeline: true, frames: true, ..Recording::default() };
     let (with, without) = (Madsim.run_recorded(setup.clone(), recording), Madsim.run(setup, false));
     assert_eq!((with.hash, with.events), (without.hash, without.events));

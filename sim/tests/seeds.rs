@@ -18,7 +18,7 @@ fn run_without_violation(setup: Setup) -> Totals {
 
 /// Returns the runs of all seeds, with a duration of this many seconds.
 fn setups(seconds: u64) -> impl Iterator<Item = Setup> {
-    (0..).map(move |seed| Setup::draw_with(seed, Some(seconds * SECOND)))
+    (0..).map(move |seed| Setup::draw(seed, Some(seconds * SECOND)))
 }
 
 /// Runs `count` setups, and up to four times as many until their totals are enough. Any change to the simulated code can
@@ -43,7 +43,7 @@ fn a_few_seeds_keep_every_promise() {
 #[test]
 #[ignore = "slow: simulates a long run"]
 fn without_faults_most_requests_succeed_and_the_leader_stays() {
-    let mut setup = Setup::draw_with(1, Some(20 * SECOND));
+    let mut setup = Setup::draw(1, Some(20 * SECOND));
     (setup.members, setup.classes, setup.schedule) = (3, Classes::default(), Vec::new());
     (setup.clocks, setup.wall_clocks, setup.degraded_links) = (vec![(0, 0); 3], vec![0; 3], Vec::new());
     let totals = run_without_violation(setup);
@@ -71,7 +71,7 @@ fn first(seconds: u64, is_wanted: impl Fn(&Setup) -> bool) -> Setup {
 #[ignore = "slow: simulates a long run"]
 fn a_follower_catches_up_through_a_snapshot_while_a_client_writes() {
     let mut setup =
-        first(10, |it| it.has_drills() && it.members == 3 && it.churn.is_none() && !it.policies.has_operator());
+        first(10, |it| it.has_drills && it.members == 3 && it.churn.is_none() && !it.policies.has_operator());
     let knobs = &mut setup.knobs;
     (knobs.catchup_entries, knobs.flush_batches, knobs.slices.chunk_bytes) = (1, 1, 500);
     (knobs.inflight_messages_max, knobs.append_bytes_max) = (1, 1);
@@ -83,7 +83,7 @@ fn a_follower_catches_up_through_a_snapshot_while_a_client_writes() {
 #[ignore = "slow: simulates several runs"]
 fn every_kind_of_call_succeeds_on_a_healed_cluster() {
     for setup in
-        [first(10, |it| it.has_drills() && it.churn.is_some()), first(10, |it| it.has_drills() && it.policies.auth)]
+        [first(10, |it| it.has_drills && it.churn.is_some()), first(10, |it| it.has_drills && it.policies.auth)]
     {
         let totals = run_without_violation(setup);
         assert!(totals.required_calls > 50, "{totals}");

@@ -7,6 +7,8 @@ use std::process::Command;
 const MUTANTS: [&str; 10] = ["A05", "A15", "A17", "H03", "L02", "R41", "U02", "W04", "W07", "W21"];
 /// A shrunk run has at most this many events.
 const EVENTS_MAX: u64 = 20;
+/// Its file has at most this many of the 70 and more settings.
+const SETTINGS_MAX: usize = 25;
 /// A search is limited by CPU time, so a slow machine has to resume it more often.
 const SEARCHES_MAX: u32 = 20;
 
@@ -26,13 +28,13 @@ fn shrink_first_failure(mutant: &str, scheduler: &str, from: u64) -> (u64, u64) 
     let path = std::env::temp_dir().join(format!("quorate-sim-{}-{mutant}.shrunk", std::process::id()));
     let file = path.to_str().expect("UTF-8");
     let sim = |more: &[&str]| {
-        let command = ["--duration", "20", "--mutant", mutant, "--scheduler", scheduler];
+        let command = ["--mutant", mutant, "--scheduler", scheduler];
         let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim")).args(command).args(more).output();
         let output = output.expect("the simulator starts");
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
     };
     let failure = |seed: u64| {
-        let (_, text) = sim(&["--seed", &seed.to_string()]);
+        let (_, text) = sim(&["--duration", "20", "--seed", &seed.to_string()]);
         let (oracle, _) = text.split_once("FAILED at ")?.1.lines().nth(1)?.split_once(':')?;
         Some((seed.to_string(), oracle.to_owned()))
     };
@@ -42,12 +44,13 @@ fn shrink_first_failure(mutant: &str, scheduler: &str, from: u64) -> (u64, u64) 
         let (code, text) = sim(&[start, &["--seed", seed, "--shrink", file, "--shrink-cpu", "15"]].concat());
         assert_eq!(code, Some(1), "{text}");
         assert!(text.contains("BROKEN") && text.contains(&format!("--mutant {mutant} --schedule {file}")), "{text}");
+        assert!(text.contains(" other seeds fail with "), "{text}");
         let summary = text.lines().find(|line| line.contains(" events came down to ")).expect("it says so");
         println!("{mutant}, seed {seed}, {oracle}: {summary}");
         let (before, after) = summary.split_once(" events came down to ").expect("it says so");
         (number(before), number(after))
     };
-    let (before, mut after) = shrink(&[]);
+    let (before, mut after) = shrink(&["--duration", "20"]);
     for _ in 1..SEARCHES_MAX {
         if after <= EVENTS_MAX {
             break;
@@ -58,6 +61,8 @@ fn shrink_first_failure(mutant: &str, scheduler: &str, from: u64) -> (u64, u64) 
     let (code, text) = sim(&["--seed", seed, "--schedule", file]);
     assert_eq!(code, Some(1), "{text}");
     assert!(text.contains(&format!("\n{oracle}: ")), "{text}");
+    let settings = fs::read_to_string(&path).expect("just written").matches("\nset ").count();
+    assert!(settings <= SETTINGS_MAX, "{mutant}, seed {seed}: the scenario has {settings} settings");
     fs::remove_file(path).expect("just written");
     (number(seed), before)
 }

@@ -22,7 +22,7 @@ use crate::oracles::membership::MemberReply;
 use crate::oracles::quorum_budget::may_remove;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::addresses::peer_url;
-use crate::plan::call::{Answer, CallError, trace_number};
+use crate::plan::call::{Answer, CallError};
 use crate::plan::swarm::Stream;
 use crate::plan::wire;
 use crate::plan::workload::members::{Admin, Pending, Task, encode};
@@ -75,7 +75,7 @@ impl Actor for Admins {
 
         let admin = &mut self.admins[number];
         let text = if env.trace.has_log() { format!("asks {} {task:?}", admin.caller.member) } else { String::new() };
-        env.trace.event(now, Kind::Client, link, trace_number(rpc), &bytes, || text);
+        env.trace.event(now, Kind::Client, link, rpc as u64, &bytes, || text);
         let asked = format!("{task:?}");
         let floor = oracles.membership.floor();
         let call = CallId { client: link, call: admin.caller.start(|call| Pending { call, task, floor }) };

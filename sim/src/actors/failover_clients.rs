@@ -34,7 +34,6 @@ const FINISH_TIME_MAX: Nanos = 60 * SECOND;
 
 /// A deliberate mistake in the use of the policy, which shows that the oracles work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub(crate) enum Flaw {
     /// Every member that responds counts as current.
     TrustsConnections,
@@ -44,7 +43,6 @@ pub(crate) enum Flaw {
 
 /// What the clients did in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub(crate) struct Counts {
     /// Calls that succeeded.
     pub(crate) calls: u64,
@@ -138,7 +136,7 @@ impl Actor for FailoverClients {
 impl FailoverClients {
     /// Starts the clients if the seed has them.
     pub(crate) fn start(&mut self, env: &mut Env) {
-        if !env.setup.has_failover_clients() {
+        if !env.setup.has_failover_clients {
             return;
         }
         let sticky = env.setup.members.min(STICKY_MAX);

@@ -19,7 +19,7 @@ use crate::env::member::CallId;
 use crate::env::recorder::describe_answer;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Verdict};
-use crate::plan::call::{Answer, CallError, trace_number};
+use crate::plan::call::{Answer, CallError};
 use crate::plan::script::TokenChoice;
 use crate::plan::swarm::Stream;
 use crate::plan::wire;
@@ -90,7 +90,7 @@ impl Actor for KeyClients {
                 env.totals.extreme_requests += u64::from(self.extremes.apply(&mut op));
                 if let Op::Range(range) = &op
                     && !client.only_reads()
-                    && env.setup.proxy().is_some()
+                    && env.setup.proxy.is_some()
                 {
                     self.repeatable[link] = Some(RangeRequest { serializable: true, ..range.clone() });
                 }
@@ -175,7 +175,7 @@ impl KeyClients {
         } else {
             String::new()
         };
-        env.trace.event(now, Kind::Client, number, trace_number(rpc), &bytes, || text);
+        env.trace.event(now, Kind::Client, number, rpc as u64, &bytes, || text);
         let call = CallId { client: number, call: client.caller.send(request.clone(), now) };
         if let ClientRequest::TimeToLive(id) = request {
             oracles.leases.observe_time_to_live_request(call, id, now, oracles.history.newest_revision);

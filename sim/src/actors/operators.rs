@@ -13,7 +13,7 @@ use crate::env::member::CallId;
 use crate::env::recorder::describe_answer;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Verdict};
-use crate::plan::call::{Answer, CallError, trace_number};
+use crate::plan::call::{Answer, CallError};
 use crate::plan::script::TokenChoice;
 use crate::plan::swarm::Stream;
 use crate::plan::wire;
@@ -154,7 +154,7 @@ impl Operators {
             String::new()
         };
         let encoded = encode_request(&request);
-        env.trace.event(now, Kind::Client, link, trace_number(encoded.0), &encoded.1, || text);
+        env.trace.event(now, Kind::Client, link, encoded.0 as u64, &encoded.1, || text);
         let operator = &mut self.operators[number];
         let call = CallId { client: link, call: operator.caller.send(request.clone(), now) };
         let token_choice = TokenChoice::of(token.as_ref(), Some(&operator.credentials));

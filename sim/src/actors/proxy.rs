@@ -111,7 +111,7 @@ impl Proxy {
     /// Starts a proxy if the seed has one. The clients of an embedding program never use a proxy, and neither
     /// does the client on `direct_link`.
     pub(crate) fn start(env: &mut Env, direct_link: usize) -> Option<Box<Self>> {
-        let mut setup = env.setup.proxy().filter(|_| !env.is_embedded)?;
+        let mut setup = env.setup.proxy.filter(|_| !env.is_embedded)?;
         setup.clients &= !(1 << (direct_link % 64));
         let links = env.client_links.len()..env.client_links.len() + LINKS;
         env.client_links.extend((1..=LINKS).map(|n| ClientLink::new(env.setup.stream(Stream::Proxy, n))));

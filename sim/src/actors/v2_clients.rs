@@ -106,7 +106,7 @@ impl Actor for V2Clients {
 impl V2Clients {
     /// Starts the clients, if the seed has any. A run without clients of v3 keys has none.
     pub(crate) fn start(env: &mut Env) -> Self {
-        let Some(pause) = env.setup.v2_pause().filter(|_| !env.is_embedded) else { return Self::default() };
+        let Some(pause) = env.setup.v2_pause.filter(|_| !env.is_embedded) else { return Self::default() };
         let links = env.add_client_links(2 * env.setup.clients.min(WRITERS_MAX));
         env.serves_v2 = !links.is_empty();
         let clients = links.clone().map(|_| Client::default()).collect();

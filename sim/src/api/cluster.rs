@@ -81,11 +81,13 @@ pub struct Config {
     pub members: usize,
     /// Faults to inject, each with its time after the start. Use [`Cluster::strike`] to inject more during the run.
     pub schedule: Vec<ScheduledFault>,
+    /// The scheduler of the members. On [`Scheduler::Queue`], madsim's network and controls do not affect them.
+    pub scheduler: Scheduler,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { seed: 1, members: 3, schedule: Vec::new() }
+        Self { seed: 1, members: 3, schedule: Vec::new(), scheduler: Scheduler::default() }
     }
 }
 
@@ -164,17 +166,9 @@ impl Cluster {
     /// Returns a message if the number of members is not between 1 and 7, or if a scheduled fault is invalid for this
     /// cluster.
     pub fn start(config: Config) -> Result<Self, String> {
-        Self::start_on(Scheduler::default(), config)
-    }
-
-    /// Starts the members on `scheduler`. On [`Scheduler::Queue`], madsim's network and controls do not affect them.
-    ///
-    /// # Errors
-    /// See [`Cluster::start`].
-    pub fn start_on(scheduler: Scheduler, config: Config) -> Result<Self, String> {
         let setup = embedded_setup(config.seed, config.members, CALLS_MAX, config.schedule)?;
         let world = Rc::new(RefCell::new(World::new(Arc::new(setup), Recording::default())));
-        let (cluster, task) = Self::drive(scheduler, &world);
+        let (cluster, task) = Self::drive(config.scheduler, &world);
         madsim::task::spawn_local(async move { task.await.map(|()| drop(world)) });
         Ok(cluster)
     }
@@ -223,7 +217,7 @@ impl Cluster {
     pub fn strike(&self, fault: Fault) {
         assert!(!fault.needs_whole_run(), "{fault}: only the runs of quorate-sim support this fault");
         let schedule = vec![ScheduledFault { at: 0, fault }];
-        let setup = Setup { members: self.members, churn: None, schedule, ..Setup::draw(1) };
+        let setup = Setup { members: self.members, churn: None, schedule, ..Setup::draw(1, None) };
         assert_eq!(setup.check(), Ok(()), "{fault}");
         lock(&self.exchange).faults.push(fault);
     }

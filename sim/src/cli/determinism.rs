@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     fn compared(hashes: &[u64]) -> String {
-        let report = Queue.run(Setup::draw_with(1, Some(10 * SECOND)), false);
+        let report = Queue.run(Setup::draw(1, Some(10 * SECOND)), false);
         let mut hashes = hashes.iter();
         let mut out = Vec::new();
         let run = || Ok(Report { hash: hashes.next().copied().unwrap_or(1), ..report.clone() });

@@ -45,9 +45,6 @@ impl<'a> Run<'a> {
         let run = Self { schedule: Some(file), ..self };
         let (setup, _) = run.required_plan("--schedule")?;
         let warn = |text: &str| eprintln!("quorate-sim: warning: {}: {text}", file.path.display());
-        if let Some(line) = setup.contradicted_comments(&file.text).first() {
-            warn(&format!("the comment in line {line} no longer matches the run, which follows the `set` lines"));
-        }
         if self.shape.choices().duration.is_some_and(|duration| duration != setup.duration) {
             warn("`set duration` overrides --duration");
         }

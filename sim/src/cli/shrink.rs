@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use crate::devices::time::{MILLI, SECOND};
+use crate::devices::time::SECOND;
 use crate::env::timeline;
 use crate::explain::shrink::{Shrunk, shrink};
 use crate::modes::report::{Recording, Report};
@@ -25,11 +25,7 @@ pub(crate) fn to_file(
     path: &Path,
     cpu_seconds_max: f64,
 ) -> anyhow::Result<Option<Shrunk>> {
-    let write = |shrunk: &Shrunk| {
-        let Shrunk { setup, violation: (violation, at), .. } = shrunk;
-        let text = violation.to_string().replace('\n', "\n# ");
-        fs::write(path, format!("{}# breaks after {} ms: {text}\n", setup.to_text(Some(scheduler)), at / MILLI))
-    };
+    let write = |shrunk: &Shrunk| fs::write(path, shrunk.to_text(scheduler));
     let mut next_line = PROGRESS_INTERVAL;
     let mut report_progress = |shrunk: &Shrunk| {
         let Shrunk { setup, runs, cpu_seconds, .. } = shrunk;
@@ -61,7 +57,7 @@ pub(crate) fn and_print(
         writeln!(out, "nothing to shrink: every promise was kept")?;
         return Ok(None);
     };
-    let Shrunk { setup: small, violation: (violation, at), events_before, runs, cpu_seconds } = &shrunk;
+    let Shrunk { setup: small, violation: (violation, at), events_before, runs, cpu_seconds, .. } = &shrunk;
     let timeline = scheduler
         .run_recorded(small.clone(), Recording { timeline: true, ..Recording::default() })
         .timeline
@@ -72,5 +68,8 @@ pub(crate) fn and_print(
     writeln!(out, "{:>12}  BROKEN     {violation}", timeline::seconds(*at))?;
     let events = small.events();
     writeln!(out, "{events_before} events came down to {events}, in {runs} runs and {cpu_seconds:.1} CPU s")?;
+    if let Some((failed, tried)) = shrunk.recurrence {
+        writeln!(out, "{failed} of {tried} other seeds fail with {}", path.display())?;
+    }
     Ok(Some(shrunk))
 }

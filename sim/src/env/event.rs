@@ -70,8 +70,8 @@ pub(crate) enum Event {
     ClientAction(usize),
     /// The nemesis injects this fault of the schedule.
     ScheduledFault(usize),
-    /// The nemesis injects a fault that [needs a whole run](Fault::needs_whole_run).
-    WholeRunFault(Fault),
+    /// The nemesis looks for the members of this fault, which names a role.
+    AimedFault(usize),
     /// The faults and the oracles that poll take their next step.
     Tick,
     /// A fault with a duration ends.
@@ -227,7 +227,6 @@ pub(crate) mod queue {
     pub(crate) const NEMESIS: usize = 1_000;
     /// The scheduled faults have their own number, so that adding a fault does not reorder earlier events.
     pub(crate) const SCHEDULE: usize = 999;
-    pub(crate) const WHOLE_RUN_FAULTS: usize = 998;
     pub(crate) const TICKS: usize = 997;
     pub(crate) const ARCHIVE: usize = 971;
     pub(crate) fn frame(from: usize, to: usize, lane: usize) -> usize {

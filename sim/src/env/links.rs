@@ -12,7 +12,7 @@ use super::member::{CallId, Subscription};
 use super::timeline::TimelineEvent;
 use crate::devices::time::{Nanos, long_tail};
 use crate::devices::trace::Kind;
-use crate::plan::call::{Answer, trace_number};
+use crate::plan::call::Answer;
 use crate::plan::script;
 use crate::plan::swarm::Stream;
 use crate::plan::workload::Token;
@@ -107,7 +107,7 @@ impl Env {
     ) {
         let CallId { client, call: number } = call;
         let text = if self.trace.has_log() { script::describe(encoded.0, &encoded.1) } else { String::new() };
-        self.trace.event(now, Kind::Client, client, trace_number(encoded.0), &encoded.1, || text);
+        self.trace.event(now, Kind::Client, client, encoded.0 as u64, &encoded.1, || text);
         self.recorder.note(now, || {
             let text = script::describe(encoded.0, &encoded.1);
             TimelineEvent::RequestSent { client, call: number, member, text }

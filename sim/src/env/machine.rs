@@ -113,7 +113,7 @@ impl Machine {
     pub(super) fn new(setup: &Setup, number: usize) -> Self {
         let (offset, ppm) = setup.clocks[number];
         let backends = SimBackends::new(setup.stream(Stream::Backend, number), setup.knobs.flush_batches);
-        if let Some((capacity, disks)) = setup.disk_bytes(number).zip(setup.small_disks()) {
+        if let Some((capacity, disks)) = setup.disk_bytes(number).zip(setup.small_disks) {
             backends.limit(capacity, disks.row_bytes);
         }
         Self {

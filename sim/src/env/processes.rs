@@ -163,7 +163,7 @@ impl Env {
         if self.measures_indexes {
             let (memory, local) = (self.machines[member].memory, self.machines[member].clock.read(now));
             // The end of a shortage takes effect with a measurement of the disk. Small disks have their own timer.
-            let measures_disk = self.setup.small_disks().is_none();
+            let measures_disk = self.setup.small_disks.is_none();
             self.with_process(now, member, |process| {
                 process.follow_memory(memory);
                 if measures_disk {

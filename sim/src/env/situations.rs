@@ -14,7 +14,6 @@ macro_rules! situations {
     ($($name:ident $label:literal $(= $($counter:ident).+)?,)*) => {
         /// Something that at least one of 20 default seeds must reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[non_exhaustive]
         pub(crate) enum Situation {
             $(#[doc = $label] $name,)*
         }

@@ -167,7 +167,7 @@ mod tests {
     #[test]
     #[ignore = "slow: simulates a long run"]
     fn a_page_needs_no_network_and_its_data_cannot_become_markup() {
-        let setup = Setup::draw_with(2, Some(10 * SECOND));
+        let setup = Setup::draw(2, Some(10 * SECOND));
         let keep = Recording { timeline: true, frames: true, ..Recording::default() };
         let report = Scheduler::Queue.run_recorded(setup.clone(), keep);
         let mut timeline = report.timeline.clone().expect("asked for");

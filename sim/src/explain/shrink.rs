@@ -6,6 +6,8 @@
 //!
 //! Removing an event still changes the timing of members, disks and the network. Each candidate is therefore tried in
 //! several variations ([`Setup::variation`]), and a variation that fails is kept. Shorter runs get more variations.
+//!
+//! The last step writes the run as a scenario, and tries that with other seeds. See `shrink/scenario.rs`.
 
 use std::collections::BTreeSet;
 
@@ -19,12 +21,23 @@ use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::modes::report::{Recording, Report};
 use crate::modes::run::cpu_seconds;
 use crate::oracles::{Class, Oracle, Violation, missed_write};
-use crate::plan::schedule::{Fault, ScheduledFault};
+use crate::plan::schedule::{AimedFault, Fault, ScheduledFault};
 use crate::plan::scheduler::Scheduler;
 use crate::plan::script::{ActionKind, ClientAction};
 use crate::plan::swarm::{Knobs, Setup};
 use crate::plan::workload::watcher::Watcher;
 use crate::plan::{recorded, wire};
+
+mod scenario;
+
+use scenario::Scenario;
+
+/// The shares of the CPU time by which the events, and then the settings, have been removed. The rest is for other seeds.
+const EVENTS_SHARE: f64 = 0.6;
+const SETTINGS_SHARE: f64 = 0.9;
+
+/// Other seeds get at least this many CPU seconds, however short the search is.
+const RECURRENCE_CPU_SECONDS: f64 = 5.0;
 
 /// Variations in which each candidate is tried, by round.
 const VARIATIONS: [u64; 5] = [1, 2, 5, 12, 30];
@@ -51,6 +64,27 @@ pub struct Shrunk {
     pub runs: u64,
     /// The CPU time so far.
     pub cpu_seconds: f64,
+    /// How many other seeds fail in the same way with the file, and how many were tried. It is known at the end.
+    pub recurrence: Option<(u64, u64)>,
+    /// The scenario from which the seed draws `setup`, once the events are removed.
+    scenario: Option<Scenario>,
+}
+
+impl Shrunk {
+    /// Returns the schedule file of the run.
+    #[must_use]
+    pub fn to_text(&self, scheduler: Scheduler) -> String {
+        let ((violation, at), seed) = (&self.violation, self.setup.seed);
+        let violation = violation.to_string().replace(['\n', '\r'], "\n# ");
+        let mut text = format!("# Seed {seed} fails after {} ms: {violation}\n", at / MILLI);
+        text.extend(
+            self.recurrence.map(|(failed, tried)| format!("# {failed} of {tried} other seeds fail in the same way.\n")),
+        );
+        match &self.scenario {
+            Some(scenario) => format!("{text}set scheduler={scheduler}\n{}", scenario.text()),
+            None => text + &self.setup.to_text(Some(scheduler)),
+        }
+    }
 }
 
 impl Setup {
@@ -65,20 +99,21 @@ impl Setup {
 #[derive(Clone, Debug, PartialEq)]
 enum Event {
     Fault(Nanos, Fault),
+    Aimed(AimedFault),
     Client(ClientAction),
 }
 
 impl Event {
     fn at(&self) -> Nanos {
         match self {
-            Self::Fault(at, _) => *at,
+            Self::Fault(at, _) | Self::Aimed(AimedFault { at, .. }) => *at,
             Self::Client(action) => action.at,
         }
     }
 
     fn set_at(&mut self, at: Nanos) {
         match self {
-            Self::Fault(own, _) => *own = at,
+            Self::Fault(own, _) | Self::Aimed(AimedFault { at: own, .. }) => *own = at,
             Self::Client(action) => action.at = at,
         }
     }
@@ -121,6 +156,7 @@ impl Event {
                 let name = fault.to_string();
                 vec!["faults".into(), name.split(' ').next().unwrap_or_default().into()]
             }
+            Self::Aimed(fault) => vec!["faults".into(), fault.name().into()],
             Self::Client(ClientAction { client, kind: ActionKind::Request { rpc, .. }, .. }) => {
                 vec!["requests".into(), format!("client {client}"), format!("{rpc:?}")]
             }
@@ -140,7 +176,8 @@ impl Event {
 fn events(setup: &Setup) -> Vec<Event> {
     let faults = setup.schedule.iter().map(|it| Event::Fault(it.at, it.fault));
     let client_actions = setup.script.iter().flat_map(|script| script.iter().cloned()).map(Event::Client);
-    let mut events: Vec<Event> = faults.chain(client_actions).collect();
+    let aimed_faults = setup.aimed_faults.iter().cloned().map(Event::Aimed);
+    let mut events: Vec<Event> = faults.chain(aimed_faults).chain(client_actions).collect();
     events.sort_by_key(Event::at);
     events
 }
@@ -148,10 +185,12 @@ fn events(setup: &Setup) -> Vec<Event> {
 /// `setup` with these faults and client actions instead of its own.
 fn with(setup: &Setup, events: &[Event]) -> Setup {
     let mut setup = setup.clone();
-    setup.schedule.clear();
+    (setup.schedule, setup.aimed_faults) = (Vec::new(), Vec::new());
     for event in events {
-        if let Event::Fault(at, fault) = *event {
-            setup.schedule.push(ScheduledFault { at, fault });
+        match *event {
+            Event::Fault(at, fault) => setup.schedule.push(ScheduledFault { at, fault }),
+            Event::Aimed(ref fault) => setup.aimed_faults.push(fault.clone()),
+            Event::Client(_) => {}
         }
     }
     if setup.script.is_some() {
@@ -221,7 +260,8 @@ struct Search<'a> {
     scheduler: Scheduler,
     best: Shrunk,
     began: f64,
-    cpu_seconds_max: f64,
+    /// The CPU seconds at which the current step ends.
+    deadline: f64,
     /// In how many variations each candidate is tried.
     variations: u64,
     tell: &'a mut dyn FnMut(&Shrunk),
@@ -240,8 +280,8 @@ pub fn shrink(
     let began = cpu_seconds();
     let scripted = if setup.script.is_some() { vec![setup.clone()] } else { with_script(scheduler, &setup) };
     let events_before = scripted.first().map_or(0, |setup| events(setup).len());
-    let best = Shrunk { setup, violation, events_before, runs: 1, cpu_seconds: 0.0 };
-    let mut search = Search { scheduler, best, began, cpu_seconds_max, variations: 8, tell };
+    let best = Shrunk { setup, violation, events_before, runs: 1, cpu_seconds: 0.0, recurrence: None, scenario: None };
+    let mut search = Search { scheduler, best, began, deadline: EVENTS_SHARE * cpu_seconds_max, variations: 8, tell };
     // If no scripted run fails, clients stay random and only faults are removed.
     let _ = scripted.iter().any(|scripted| search.fails(scripted));
     for variations in VARIATIONS {
@@ -267,12 +307,16 @@ pub fn shrink(
             break;
         }
     }
+    search.deadline = SETTINGS_SHARE * cpu_seconds_max;
+    search.make_scenario();
+    search.deadline = cpu_seconds_max.max(search.best.cpu_seconds + RECURRENCE_CPU_SECONDS);
+    search.count_recurrence();
     Some(search.best)
 }
 
 impl Search<'_> {
     fn is_over(&self) -> bool {
-        self.best.cpu_seconds >= self.cpu_seconds_max
+        self.best.cpu_seconds >= self.deadline
     }
 
     fn size(&self) -> (usize, usize, Nanos) {
@@ -291,19 +335,21 @@ impl Search<'_> {
             }
             let variation = if attempt == 0 { candidate.variation } else { self.best.runs + 1 };
             let setup = candidate.changed(|it| it.variation = variation);
-            self.best.runs += 1;
-            let violation = self.scheduler.run(setup.clone(), false).violation;
-            self.best.cpu_seconds = cpu_seconds() - self.began;
-            match violation {
-                Some(violation) if signature(&violation.0) == signature(&self.best.violation.0) => {
-                    (self.best.setup, self.best.violation) = (setup, violation);
-                    (self.tell)(&self.best);
-                    return true;
-                }
-                _ => {}
+            if let Some(violation) = self.run(&setup) {
+                (self.best.setup, self.best.violation) = (setup, violation);
+                (self.tell)(&self.best);
+                return true;
             }
         }
         false
+    }
+
+    /// Runs `setup`, and returns its violation if it is of the kind that is being shrunk.
+    fn run(&mut self, setup: &Setup) -> Option<(Violation, Nanos)> {
+        self.best.runs += 1;
+        let violation = self.scheduler.run(setup.clone(), false).violation;
+        self.best.cpu_seconds = cpu_seconds() - self.began;
+        violation.filter(|(violation, _)| signature(violation) == signature(&self.best.violation.0))
     }
 
     /// The best setup with its first `count` events only, which ends soon after them.
@@ -499,7 +545,7 @@ mod tests {
     fn shorter_gaps_during_healing_do_not_shorten_the_time_before() {
         let action = |at| ClientAction { at, client: 0, kind: ActionKind::Progress };
         let script = [SECOND, 2 * SECOND, 20 * SECOND, 34 * SECOND].map(action).into();
-        let setup = Setup { script: Some(script), schedule: Vec::new(), ..Setup::draw_with(0, Some(20 * SECOND)) };
+        let setup = Setup { script: Some(script), schedule: Vec::new(), ..Setup::draw(0, Some(20 * SECOND)) };
         let times = |setup: &Setup| events(setup).iter().map(|event| event.at() / MILLI).collect::<Vec<_>>();
 
         let shorter = with_shorter_gaps(&setup, SECOND / 5, None);

@@ -101,7 +101,7 @@ impl Drills {
 
     /// Plans the drills. Returns false if this run has none, or has already had them.
     pub(crate) fn begin(&mut self, env: &Env, oracles: &Oracles) -> bool {
-        let is_drawn = env.setup.has_drills() && !env.is_embedded;
+        let is_drawn = env.setup.has_drills && !env.is_embedded;
         if !is_drawn || std::mem::replace(&mut self.has_begun, true) {
             return false;
         }

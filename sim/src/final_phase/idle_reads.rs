@@ -155,7 +155,7 @@ pub(crate) fn may_be_quiet(env: &Env) -> bool {
     let is_static = env.setup.churn.is_none() && env.machines.iter().all(|machine| !machine.damage.is_unreliable());
     let is_drawn = stream(env.setup.seed, Stream::IdleRestart, 1).chance(1, 3);
     // Failover clients never pause, so the cluster would not become idle.
-    is_drawn && is_static && !env.setup.policies.auth && !env.is_embedded && !env.setup.has_failover_clients()
+    is_drawn && is_static && !env.setup.policies.auth && !env.is_embedded && !env.setup.has_failover_clients
 }
 
 /// Returns the time limit of a read: an election timeout, plus the delays of slow disks and appliers. The leader

@@ -109,7 +109,7 @@ impl Outage {
 
     /// Whether all clients except the failover clients pause.
     pub(super) fn is_quiet(&self, env: &Env) -> bool {
-        env.setup.requires_failover() || !matches!(self.step, Step::Lasting { .. })
+        env.setup.requires_failover || !matches!(self.step, Step::Lasting { .. })
     }
 
     /// Takes the next step. Returns whether the outage is over.
@@ -122,7 +122,7 @@ impl Outage {
     ) -> Result<bool, Violation> {
         match self.step {
             Step::Settling { .. } if is_settled(env) && oracles.unfinished_change(env).is_none() => {
-                let has_clients = env.setup.requires_failover();
+                let has_clients = env.setup.requires_failover;
                 oracles.failover.require_progress(has_clients.then_some(now));
                 let calm = if has_clients { 2 * SECOND + self.rng.below(3 * SECOND) } else { 0 };
                 self.step = Step::Calm { until: now + calm };
@@ -133,7 +133,7 @@ impl Outage {
                 self.await_handover(env, oracles, probe, now, began)?;
             }
             Step::Lasting { since, .. } => {
-                if now >= since + if env.setup.requires_failover() { FAILOVER_TIME } else { 2 * SECOND } {
+                if now >= since + if env.setup.requires_failover { FAILOVER_TIME } else { 2 * SECOND } {
                     self.heal(env, oracles, probe, now);
                 }
             }
@@ -148,7 +148,7 @@ impl Outage {
 
     /// Injects the planned faults, but into no more than a minority.
     fn strike(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos) {
-        let (members, leader, has_clients) = (env.setup.members, env.leader(), env.setup.requires_failover());
+        let (members, leader, has_clients) = (env.setup.members, env.leader(), env.setup.requires_failover);
         for (place, &ailment) in self.planned.iter().take((members - 1) / 2) {
             // A member that is slow without hanging answers some probes, so failover clients would still use it.
             let hangs = has_clients && matches!(ailment, Ailment::SlowSyncs | Ailment::SlowApplier);
@@ -177,7 +177,7 @@ impl Outage {
             return Err(Oracle::Liveness.suspicion(text));
         }
         // How soon the cluster replaces a slow leader is not up to clients.
-        oracles.failover.require_progress(env.setup.requires_failover().then_some(now));
+        oracles.failover.require_progress(env.setup.requires_failover.then_some(now));
         self.step = Step::Lasting { began, since: now };
         if now >= self.due && !probe.is_probing() {
             let faulty = self.faults.iter().fold(0, |members, fault| members | fault.members());

@@ -15,7 +15,7 @@ use crate::oracles::{Oracles, Verdict, Violation};
 
 /// Creates the bucket and its oracle, if the seed has the archiver.
 pub(crate) fn begin(env: &mut Env, oracles: &mut Oracles) {
-    let Some(settings) = env.setup.archive() else { return };
+    let Some(settings) = env.setup.archive else { return };
     env.archive = Some(Box::new(Archive::new(&env.setup, settings)));
     oracles.archive = Some(ArchiveOracle::new(&env.setup));
     env.events.push(env.setup.duration.max(env.events.now()), queue::ARCHIVE, Event::StorageFault);

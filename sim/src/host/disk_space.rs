@@ -96,7 +96,7 @@ impl Host<'_> {
     /// Sometimes lets a client begin a backup. The choice depends only on the time, so it survives shrinking.
     fn may_begin_backup(&mut self, now: Nanos, member: usize) -> Verdict {
         let setup = &self.env.setup;
-        let Some(disks) = setup.small_disks().filter(|_| !self.env.stage.is_final()) else { return Ok(()) };
+        let Some(disks) = setup.small_disks.filter(|_| !self.env.stage.is_final()) else { return Ok(()) };
         let mut rng = space_stream(setup.seed, member).split(now);
         if let Some((_, sample)) = setup.future.filter(|_| self.env.is_reseeded) {
             rng = reseeded(&rng, sample);

@@ -126,7 +126,7 @@ impl Host<'_> {
         };
         let is_damaged = machine.is_log_damaged || machine.damage.lost_log_start.is_some();
         let process = match process {
-            Ok(process) => match self.env.setup.budget().filter(|_| !self.env.is_embedded) {
+            Ok(process) => match self.env.setup.budget.filter(|_| !self.env.is_embedded) {
                 Some(budget) => process.with_budget(budget),
                 None => process,
             },

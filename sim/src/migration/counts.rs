@@ -4,7 +4,6 @@ macro_rules! counts {
     ($($variant:ident $label:literal,)+) => {
         /// A situation that is counted.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub(crate) enum Count {
             $(#[doc = concat!("The number of ", $label, ".")] $variant,)+
         }

@@ -86,7 +86,8 @@ impl Scene<'_> {
             Event::Migration { member, work: Work::Deliver(from, packet) } => self.deliver(from, member, *packet)?,
             Event::Start { member, epoch } => return Ok(self.prepare_start(member, epoch)?.then_some(event)),
             Event::ScheduledFault(number) => {
-                return Ok(self.observe_fault(self.env.setup.schedule[number].fault).then_some(event));
+                let fault = self.env.setup.schedule[number].fault;
+                return Ok((fault.needs_whole_run() || self.observe_fault(fault)).then_some(event));
             }
             Event::LaterFault(fault) => return Ok(self.observe_fault(fault).then_some(event)),
             Event::Frame { to: member, .. }

@@ -88,7 +88,7 @@ pub(super) fn follow_run(env: &mut Env, oracles: &Oracles) -> Verdict {
 
 /// Runs a trial with the inputs of `seed`. A small store replaces the final state of the main run.
 pub(super) fn run_alone(trial: &Test<Disaster>, seed: u64) -> Verdict {
-    let setup = Setup::draw(seed);
+    let setup = Setup::draw(seed, None);
     let mut cluster = TrialCluster::new(&setup, &mut Rng::new(seed));
     if let OnFinalState { .. } = trial.body {
         let started = cluster.bootstrap(1).and_then(|()| cluster.write(3));

@@ -10,7 +10,7 @@ const CANDIDATES: u64 = 256;
 pub(super) fn main_seed(seed: u64) -> u64 {
     let matches = |candidate: &u64| {
         let setup = Setup::generate(*candidate, Choices::default());
-        setup.has_outage() && setup.requires_failover()
+        setup.has_outage() && setup.requires_failover
     };
     (0..).map(|n| seed.wrapping_mul(CANDIDATES).wrapping_add(n)).find(matches).expect("the search does not end")
 }

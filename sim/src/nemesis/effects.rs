@@ -4,7 +4,7 @@ use crate::devices::network::{Deliveries, Flow};
 use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::situations::Situation;
-use crate::plan::schedule::{Fault, whole_run_faults};
+use crate::plan::schedule::Fault;
 
 /// Notes the immediate effect of a fault that is about to be applied, or expects its later effects.
 pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
@@ -49,7 +49,18 @@ pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
         | Fault::IsolateLeaders { .. }
         | Fault::DisruptTransitions { .. }
         | Fault::Straggler { .. }
-        | whole_run_faults!() => {}
+        | Fault::Bucket { .. }
+        | Fault::LoseObject { .. }
+        | Fault::RestartProxy { .. }
+        | Fault::BreakProxy { .. }
+        | Fault::HugeEntries { .. }
+        | Fault::BlackHole { .. }
+        | Fault::SlowCompaction { .. }
+        | Fault::Reconfigure { .. }
+        | Fault::Memory { .. }
+        | Fault::Uplink { .. }
+        | Fault::Prioritize { .. }
+        | Fault::Outage { .. } => {}
     }
 }
 

@@ -4,10 +4,10 @@ use quorate_core::FeatureLevel;
 
 use super::effects::observe_fault;
 use super::state_damage::{diverge, lose_state, rot_state};
-use super::storage::{draw_quota, fail_disk};
+use super::storage::{draw_quota, fail_disk, impair_storage, lose_object};
 use super::upgrades::install;
 use crate::devices::network::{LinkSelector, Quality};
-use crate::devices::time::Nanos;
+use crate::devices::time::{MILLI, Nanos};
 use crate::env::Env;
 use crate::env::disturbances::Disturbed;
 use crate::env::event::{Event, FaultEnd, queue};
@@ -15,7 +15,16 @@ use crate::env::machine::CrashKind;
 use crate::env::member::sizes::Memory;
 use crate::oracles::Oracles;
 use crate::oracles::quorum_budget::{may_lose_disk, may_start_over};
-use crate::plan::schedule::{Fault, whole_run_faults};
+use crate::plan::schedule::Fault;
+
+/// A black hole passes heartbeats and votes, but few entries.
+const PACKET_BYTES_MAX: usize = 80;
+
+/// A member is down for this long while its limits are changed.
+const RESTART_TIME: Nanos = 50 * MILLI;
+
+/// The maximum product of the factors of the slowdowns that apply at the same time. A further slowdown is skipped.
+const SLOWDOWN_MAX: u64 = 1_000_000_000;
 
 /// Applies a fault to the machines or the network. Returns false if it is skipped, because the cluster could not survive
 /// it, or because it finds nothing to act on.
@@ -35,10 +44,13 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
 /// Returns what `fault` disturbs for its span. A fault that strikes later records its disturbance then.
 fn disturbed_by(fault: Fault) -> Option<Disturbed> {
     match fault {
-        Fault::SlowDisk { member, .. } | Fault::DiskStall { member, .. } | Fault::SlowApply { member, .. } => {
-            Some(Disturbed::Member(member))
-        }
+        Fault::SlowDisk { member, .. }
+        | Fault::DiskStall { member, .. }
+        | Fault::SlowApply { member, .. }
+        | Fault::Memory { member, .. } => Some(Disturbed::Member(member)),
         Fault::Partition { side, .. } => Some(Disturbed::Crossing(side)),
+        Fault::BlackHole { member, .. } => Some(Disturbed::Crossing(1 << member)),
+        Fault::Uplink { member, .. } => Some(Disturbed::Links(LinkSelector { from: Some(member), to: None })),
         Fault::Cut { from, to, .. } => Some(Disturbed::Links(LinkSelector { from: Some(from), to: Some(to) })),
         Fault::LossyLinks { links, .. } | Fault::Throttle { links, .. } => Some(Disturbed::Links(links)),
         Fault::Transfer { .. } | Fault::DiskFull { .. } | Fault::Divergence { .. } | Fault::StateBitRot { .. } => {
@@ -52,6 +64,7 @@ fn disturbed_by(fault: Fault) -> Option<Disturbed> {
         | Fault::LogBitRot { .. }
         | Fault::LoseState { .. }
         | Fault::Blackout { .. }
+        | Fault::Reconfigure { .. }
         | Fault::Pause { .. } => None,
         Fault::ClockRate { .. }
         | Fault::WallClock { .. }
@@ -60,9 +73,15 @@ fn disturbed_by(fault: Fault) -> Option<Disturbed> {
         | Fault::DisruptLeaders { .. }
         | Fault::IsolateLeaders { .. }
         | Fault::DisruptTransitions { .. }
-        | Fault::Straggler { .. } => None,
-        // `whole_run.rs` records these.
-        whole_run_faults!() => None,
+        | Fault::Straggler { .. }
+        | Fault::Outage { .. }
+        | Fault::Bucket { .. }
+        | Fault::LoseObject { .. }
+        | Fault::RestartProxy { .. }
+        | Fault::BreakProxy { .. }
+        | Fault::HugeEntries { .. }
+        | Fault::SlowCompaction { .. }
+        | Fault::Prioritize { .. } => None,
     }
 }
 
@@ -85,6 +104,17 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
             return false;
         }
         Fault::Transfer { .. } if env.leader().is_none() => return false,
+        Fault::Reconfigure { member, .. } if env.machines[member].process.is_none() => return false,
+        Fault::SlowDisk { member, factor, .. } if env.machines[member].sync_slowdown * factor > SLOWDOWN_MAX => {
+            return false;
+        }
+        Fault::SlowApply { member, factor, .. } if env.machines[member].apply_slowdown * factor > SLOWDOWN_MAX => {
+            return false;
+        }
+        // The end of such a fault would also end the earlier one.
+        Fault::BlackHole { member, .. } if env.network.black_hole(member, 0).is_some() => return false,
+        Fault::Memory { member, .. } if env.machines[member].memory != Memory::default() => return false,
+        Fault::Uplink { member, .. } if env.network.has_thin_uplink(member) => return false,
         Fault::Kill { member, down } => env.kill(now, member, down, CrashKind::Process),
         Fault::Upgrade { member, level, down } => return install(env, oracles, now, member, FeatureLevel(level), down),
         Fault::Power { member, down } => env.kill(now, member, down, CrashKind::Power),
@@ -152,12 +182,41 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
             env.reschedule_turns(now, member);
         }
         Fault::WallClock { member, by } => env.machines[member].wall.jump(by),
+        Fault::Bucket { condition, span } => impair_storage(env, oracles, condition, now + span),
+        Fault::LoseObject { position } => return lose_object(env, oracles, position),
+        // The proxy is a client, so `World` passes its faults on.
+        Fault::RestartProxy { .. } | Fault::BreakProxy { .. } => {}
+        Fault::HugeEntries { span } => env.huge_entries_until = now + span,
+        Fault::SlowCompaction { span } => env.compactions_wait_until = now + span,
+        Fault::BlackHole { member, span } => {
+            (0..env.machines.len()).for_each(|to| env.network.set_black_hole(member, to, Some(PACKET_BYTES_MAX)));
+            later(env, span, FaultEnd::BlackHole(member));
+        }
+        Fault::Reconfigure { member, variant } => {
+            env.machines[member].limits_variant = Some(variant);
+            env.kill(now, member, RESTART_TIME, CrashKind::Process);
+        }
+        Fault::Memory { member, mebibytes, span } => {
+            env.set_memory(now, member, Memory { bytes: Some(mebibytes << 20), index_bytes: None });
+            later(env, span, FaultEnd::Memory(member));
+        }
+        Fault::Uplink { member, bandwidth, span } => {
+            env.network.limit_uplink(member, Some(bandwidth));
+            later(env, span, FaultEnd::Uplink(member));
+        }
+        Fault::Prioritize { member, priority } => {
+            env.machines[member].priority = priority;
+            // A member that is stopping has given up its priority.
+            if env.machines[member].connections.stop.is_none() {
+                env.with_process(now, member, |process| process.set_leader_priority(priority));
+            }
+        }
         // These faults have state of their own, so `Nemesis::apply` starts them.
         Fault::DisruptLeaders { .. }
         | Fault::IsolateLeaders { .. }
         | Fault::DisruptTransitions { .. }
-        | Fault::Straggler { .. } => {}
-        whole_run_faults!() => return false,
+        | Fault::Straggler { .. }
+        | Fault::Outage { .. } => {}
         Fault::Transfer { member } => {
             if let Some(leader) = env.leader()
                 && let Some(to) = env.machines[member].id

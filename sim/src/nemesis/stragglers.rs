@@ -93,7 +93,7 @@ pub(crate) fn afflict(env: &mut Env, now: Nanos, member: usize, ailment: Ailment
         Ailment::Paused => env.pause(now, member, HUNG),
         Ailment::OutOfMemory => {
             // Near its limit, a member returns after each compaction and fails again, but failover clients expect one outage.
-            let tenths = if env.setup.requires_failover() { 0 } else { 9 };
+            let tenths = if env.setup.requires_failover { 0 } else { 9 };
             let index_bytes = machine.process.as_ref().map(|it| it.published().view.index_bytes());
             env.set_memory(now, member, Memory { bytes: None, index_bytes: index_bytes.map(|it| it / 10 * tenths) });
         }

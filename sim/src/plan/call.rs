@@ -16,24 +16,6 @@ mod streamed_range;
 
 use streamed_range::StreamedRange;
 
-/// The methods that clients enter into the trace. A method's position is part of the trace hash, so add new ones at the end.
-#[rustfmt::skip]
-const TRACED: [Rpc; 40] = {
-    use Rpc::*;
-    [
-        Range, RangeStream, Put, DeleteRange, Txn, Compact, LeaseGrant, LeaseRevoke, LeaseTimeToLive, LeaseLeases,
-        LeaseKeepAlive, Authenticate, AuthStatus, AuthEnable, AuthDisable, UserAdd, UserDelete, UserChangePassword,
-        UserGrantRole, UserRevokeRole, UserGet, UserList, RoleAdd, RoleDelete, RoleGrantPermission, RoleRevokePermission,
-        RoleGet, RoleList, Alarm, HashKv, Defragment, MemberList, MemberAdd, MemberRemove, MemberUpdate, MemberPromote,
-        Status, Hash, Downgrade, MoveLeader,
-    ]
-};
-
-/// Returns the number of `rpc` in the trace, which does not depend on the order of the member's table.
-pub(crate) fn trace_number(rpc: Rpc) -> u64 {
-    TRACED.iter().position(|other| *other == rpc).unwrap_or(TRACED.len()) as u64
-}
-
 /// The reason why a call returned no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError {

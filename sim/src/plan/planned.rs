@@ -1,22 +1,47 @@
-//! The table of faults, from which they are parsed, printed and described.
+//! The table of faults, from which they are parsed, printed, described and documented.
 //!
 //! To add a fault:
 //! 1. Add a variant to [`Fault`] and a row to the table below. Schedule files, the shrinker and the report then know it.
 //! 2. Draw it in `swarm/faults.rs` or `swarm/whole_run.rs`, from a stream that has never been used.
-//! 3. Give it its effect in `nemesis/faults.rs` or `nemesis/whole_run.rs`, and record whom it disturbs.
+//! 3. Give it its effect in `nemesis/faults.rs`, and record whom it disturbs.
+//! 4. Update the manual with `UPDATE=1 cargo test -p quorate-sim --lib plan::reference`.
 
 use std::fmt;
 
 use super::schedule::Fault;
-use super::schedule::fields::{AtMost, Fields, Format, Impaired, Links, Number, Signed, Time, Word};
+use super::schedule::fields::{Between, Fields, Format, Links, Member, Number, Side, Signed, Time, Word, bits};
 use super::schedule::file::ParseError;
 use crate::devices::disk::DiskOperation;
+use crate::devices::name::{Name, names};
 use crate::devices::network::LinkSelector;
+use crate::devices::time::Nanos;
 
 /// The factor of a fault that slows something down. The maximum is ten times what a seed draws.
-const FACTOR: AtMost = AtMost(10_000);
+const FACTOR: Between = Between(1, 10_000);
 /// A rate of up to 100%, in parts per million.
-const PPM: AtMost = AtMost(1_000_000);
+const PPM: Between = Between(0, 1_000_000);
+/// The memory of a member.
+const MEBIBYTES: Between = Between(32, 1 << 20);
+
+/// A kind of fault, as a schedule file names it.
+pub(super) struct FaultRow {
+    pub(super) name: &'static str,
+    /// The lines of its description in the manual.
+    #[cfg(test)]
+    pub(super) about: &'static [&'static str],
+    fields: &'static [(&'static str, Option<&'static str>)],
+}
+
+impl FaultRow {
+    /// Returns the name of each field, and its default. The fields that name members have none.
+    pub(super) fn fields(&self) -> Vec<(&'static str, Option<&'static str>)> {
+        let expand = |&(name, default)| match name {
+            "links" => vec![("from", None), ("to", None)],
+            _ => vec![(name, default)],
+        };
+        self.fields.iter().flat_map(expand).collect()
+    }
+}
 
 /// Returns the name of a field in a schedule file.
 macro_rules! key {
@@ -28,23 +53,58 @@ macro_rules! key {
     };
 }
 
-/// Each row has a fault's name in a schedule file, its variant, the [`Format`] of each field, and its description in a report.
-/// A field in brackets follows from the name.
+/// Returns the default of a field, if it has one.
+macro_rules! default {
+    () => {
+        None
+    };
+    ($default:literal) => {
+        Some($default)
+    };
+}
+
+/// Each row has a fault's text for the manual, its name in a schedule file, its variant, the [`Format`] and the default of
+/// each field, and its description in a report. A field in brackets follows from the name.
 macro_rules! faults {
     ($(
-        $name:literal $variant:ident { $($field:ident $(as $key:literal)?: $format:expr),* } $([$($fixed:tt)+])?
-            => $text:literal $(, $argument:expr)*;
+        $(#[doc = $about:literal])+
+        $name:literal $variant:ident { $($field:ident $(as $key:literal)?: $format:ident $(= $default:literal)?),* }
+            $([$($fixed:tt)+])? => $text:literal $(, $argument:expr)*;
     )*) => {
+        /// All kinds of faults.
+        pub(super) const FAULTS: &[FaultRow] = &[$(FaultRow {
+            name: $name,
+            #[cfg(test)]
+            about: &[$($about),+],
+            fields: &[$((key!($field $($key)?), default!($($default)?))),*],
+        }),*];
+
         impl Fault {
-            /// Reads the fault with this name.
-            pub(super) fn from_fields(name: &str, fields: &Fields<'_>) -> Result<Self, ParseError> {
-                match name {
+            /// Reads a fault of this kind.
+            pub(super) fn from_fields(row: &FaultRow, fields: &Fields<'_>) -> Result<Self, ParseError> {
+                match row.name {
                     $($name => Ok(Self::$variant {
                         $($field: $format.read(fields, key!($field $($key)?))?,)*
                         $($($fixed)+)?
                     }),)*
-                    _ => Err(ParseError(format!("unknown fault {name}"))),
+                    name => unreachable!("{name} is in the table"),
                 }
+            }
+
+            /// Returns this fault with `change` applied to each member that it names.
+            pub(crate) fn map_members(mut self, mut change: impl FnMut(usize) -> usize) -> Self {
+                match &mut self {
+                    $(Self::$variant { $($field,)* $($($fixed)+)? } => { $($format.map_members($field, &mut change);)* })*
+                }
+                self
+            }
+
+            /// Returns this fault with `change` applied to its durations and delays.
+            pub(crate) fn map_spans(mut self, change: impl Fn(Nanos) -> Nanos) -> Self {
+                match &mut self {
+                    $(Self::$variant { $($field,)* $($($fixed)+)? } => { $($format.map_span($field, &change);)* })*
+                }
+                self
             }
 
             /// Describes the fault in plain words, without its duration.
@@ -72,83 +132,135 @@ macro_rules! faults {
 
 faults! {
     // Processes and machines
-    "kill" Kill { member: Number, down: Time } => "Member {member} crashes and is down";
-    "upgrade" Upgrade { member: Number, level: Number, down: Time }
-        => "Member {member} gets a build of feature level {level} and is down";
-    "power" Power { member: Number, down: Time } => "Member {member} loses power";
-    "blackout" Blackout { down: Time } => "All members lose power";
-    "pause" Pause { member: Number, span: Time } => "Member {member} is paused";
-    "crash-point" CrashPoint { member: Number, changes: Number, down: Time } [power: false]
-        => "Member {member} will crash during a later write";
-    "crash-point-power" CrashPoint { member: Number, changes: Number, down: Time } [power: true]
-        => "Member {member} will crash during a later write";
-    "reconfigure" Reconfigure { member: Number, variant: Number } => "Member {member} restarts with other limits";
-    "memory" Memory { member: Number, mebibytes: Number, span: Time } => "Member {member} has {mebibytes} MiB of memory";
-    "clock-rate" ClockRate { member: Number, ppm: Signed }
-        => "The clock of member {member} drifts by {:.1}%", ppm as f64 / 1e4;
-    "wall-clock" WallClock { member: Number, by: Signed } => "The wall clock of member {member} jumps by {by} s";
-    "straggler" Straggler { member: Number, impairment: Impaired }
-        => "Member {member} will stay {impairment} when the others are healed";
-    "outage" Outage { place: Number, ailment: Word } => "An outage is planned: {ailment}";
+
+    /// Kills the process, and restarts it after `down`. Its unsynced writes survive.
+    "kill" Kill { member: Member, down: Time = "1s" } => "{} crashes and is down", Name(member);
+    /// Cuts the machine's power. Any part of its unsynced writes may be lost.
+    "power" Power { member: Member, down: Time = "1s" } => "{} loses power", Name(member);
+    /// Cuts the power of all machines at once.
+    "blackout" Blackout { down: Time = "1s" } => "All members lose power";
+    /// Freezes the process, while its clock keeps running.
+    "pause" Pause { member: Member, span: Time = "3s" } => "{} is paused", Name(member);
+    /// Kills the process in the middle of a write, after this many further changes to its log's disk.
+    "crash-point" CrashPoint { member: Member, changes: Number = "3", down: Time = "1s" } [power: false]
+        => "{} will crash during a later write", Name(member);
+    /// Cuts the power in the middle of a write, after this many further changes to the log's disk.
+    "crash-point-power" CrashPoint { member: Member, changes: Number = "3", down: Time = "1s" } [power: true]
+        => "{} will crash during a later write", Name(member);
+    /// Restarts the member with a build of this feature level. Skipped if the cluster could exceed that level.
+    "upgrade" Upgrade { member: Member, level: Number = "10", down: Time = "1s" }
+        => "{} gets a build of feature level {level} and is down", Name(member);
+    /// Restarts the member with other limits for its log and for replication, which `variant` selects.
+    "reconfigure" Reconfigure { member: Member, variant: Number = "0" } => "{} restarts with other limits", Name(member);
+    /// Limits the member's memory.
+    "memory" Memory { member: Member, mebibytes: MEBIBYTES = "32", span: Time = "3s" }
+        => "{} has {mebibytes} MiB of memory", Name(member);
+    /// Makes the monotonic clock run fast by this many parts per million, or slow if the number is negative.
+    "clock-rate" ClockRate { member: Member, ppm: Signed = "10000" }
+        => "The clock of {} drifts by {:.1}%", Name(member), ppm as f64 / 1e4;
+    /// Moves the wall clock by this many seconds.
+    "wall-clock" WallClock { member: Member, by: Signed = "3600" } => "The wall clock of {} jumps by {by} s", Name(member);
+    /// Impairs the member when the other faults end, so the others must make progress without it.
+    "straggler" Straggler { member: Member, impairment: Word = "down" }
+        => "{} will stay {impairment} when the others are healed", Name(member);
+    /// Gives one member of the healed cluster a lasting fault. `place` counts the members from the leader, which is 0.
+    "outage" Outage { place: Number = "0", ailment: Word = "hung" } => "An outage is planned: {ailment}";
 
     // Disks and applied state
-    "wipe" Wipe { member: Number, down: Time } => "Member {member} loses its disk and is down";
-    "log-bit-rot" LogBitRot { member: Number, down: Time } => "Member {member} gets a damaged log and is down";
-    "divergence" Divergence { member: Number } => "Member {member} applies its next put incorrectly";
-    "state-bit-rot" StateBitRot { member: Number } => "Member {member} finds damage in its database";
-    "lose-state" LoseState { member: Number, down: Time } => "Member {member} loses its database and is down";
-    "slow-disk" SlowDisk { member: Number, factor: FACTOR, span: Time } => "Member {member} syncs {factor} times more slowly";
-    "disk-stall" DiskStall { member: Number, span: Time } => "Member {member} cannot sync";
-    "slow-apply" SlowApply { member: Number, factor: FACTOR, span: Time }
-        => "Member {member} applies entries {factor} times more slowly";
-    "fail-sync" DiskError { member: Number } [operation: DiskOperation::Sync]
-        => "Member {member} gets an error from its next sync";
-    "fail-write" DiskError { member: Number } [operation: DiskOperation::Write]
-        => "Member {member} gets an error from its next write";
-    "fail-read" DiskError { member: Number } [operation: DiskOperation::Read]
-        => "Member {member} gets an error from its next read";
-    "disk-full" DiskFull { member: Number, room: Number, span: Time } => "Member {member} has a nearly full disk";
-    "huge-entries" HugeEntries { span: Time } => "Some entries take seconds to apply";
-    "slow-compaction" SlowCompaction { span: Time } => "Compactions delete no rows";
-    "stall-copy" StallCopy { member: Number, span: Time } => "Member {member} cannot copy its tables";
+
+    /// Restarts the member with an empty disk. Skipped if the cluster could not survive that.
+    "wipe" Wipe { member: Member, down: Time = "1s" } => "{} loses its disk and is down", Name(member);
+    /// Restarts the member with damage in a synced part of its log. Skipped if the cluster could not survive that.
+    "log-bit-rot" LogBitRot { member: Member, down: Time = "1s" } => "{} gets a damaged log and is down", Name(member);
+    /// Restarts the member with its log, but without its applied state. Skipped if no other member could restore it.
+    "lose-state" LoseState { member: Member, down: Time = "1s" } => "{} loses its database and is down", Name(member);
+    /// Makes a scrub report damage in the applied state. Skipped if the others could not rebuild the member.
+    "state-bit-rot" StateBitRot { member: Member } => "{} finds damage in its database", Name(member);
+    /// Makes a follower apply its next put incorrectly. Skipped unless all other voters are healthy.
+    "divergence" Divergence { member: Member } => "{} applies its next put incorrectly", Name(member);
+    /// Makes each sync take `factor` times as long.
+    "slow-disk" SlowDisk { member: Member, factor: FACTOR = "100", span: Time = "3s" }
+        => "{} syncs {factor} times more slowly", Name(member);
+    /// Blocks the syncs of the log.
+    "disk-stall" DiskStall { member: Member, span: Time = "3s" } => "{} cannot sync", Name(member);
+    /// Makes applying entries take `factor` times as long.
+    "slow-apply" SlowApply { member: Member, factor: FACTOR = "100", span: Time = "3s" }
+        => "{} applies entries {factor} times more slowly", Name(member);
+    /// Fails the member's next sync.
+    "fail-sync" DiskError { member: Member } [operation: DiskOperation::Sync]
+        => "{} gets an error from its next sync", Name(member);
+    /// Fails the member's next write.
+    "fail-write" DiskError { member: Member } [operation: DiskOperation::Write]
+        => "{} gets an error from its next write", Name(member);
+    /// Fails the member's next read.
+    "fail-read" DiskError { member: Member } [operation: DiskOperation::Read]
+        => "{} gets an error from its next read", Name(member);
+    /// Leaves only `room` free bytes on the disk.
+    "disk-full" DiskFull { member: Member, room: Number = "0", span: Time = "3s" }
+        => "{} has a nearly full disk", Name(member);
+    /// Makes some entries take seconds to apply.
+    "huge-entries" HugeEntries { span: Time = "3s" } => "Some entries take seconds to apply";
+    /// Stops compactions from deleting rows.
+    "slow-compaction" SlowCompaction { span: Time = "3s" } => "Compactions delete no rows";
 
     // The network
-    "partition" Partition { side: Number, span: Time } => "{}", cut_off(side);
-    "cut" Cut { from: Number, to: Number, span: Time } => "Member {from} cannot reach member {to}";
+
+    /// Cuts the listed members off from the others. They can still reach each other.
+    "partition" Partition { side as "member": Side, span: Time = "3s" } => "{}", cut_off(side);
+    /// Drops all messages in one direction of a link.
+    "cut" Cut { from: Member, to: Member, span: Time = "3s" } => "{} cannot reach {}", Name(from), Name(to);
+    /// Loses, duplicates and reorders this many messages per million. Omit `from` or `to` to mean all members.
     "lossy-links" LossyLinks {
-        links: Links, loss_ppm as "loss": PPM, duplicate_ppm as "duplicate": PPM, reorder_ppm as "reorder": PPM,
-        reorder_delay_max as "reorder-delay": Time, span: Time
+        links: Links, loss_ppm as "loss": PPM = "50000", duplicate_ppm as "duplicate": PPM = "50000",
+        reorder_ppm as "reorder": PPM = "50000", reorder_delay_max as "reorder-delay": Time = "500ms", span: Time = "3s"
     } => "{} may be lost, repeated or late", messages(links);
-    "throttle" Throttle { links: Links, bandwidth: Number, queue: Time, span: Time }
+    /// Limits each link to this many bytes per second, and drops messages that would wait longer than `queue`. Omit
+    /// `from` or `to` to mean all members.
+    "throttle" Throttle { links: Links, bandwidth: Number = "20000", queue: Time = "500ms", span: Time = "3s" }
         => "{} are limited to {} kB/s", messages(links), bandwidth / 1_000;
-    "black-hole" BlackHole { member: Number, span: Time } => "The links from member {member} drop large packets";
-    "uplink" Uplink { member: Number, bandwidth: Number, span: Time } => "Member {member} can send {bandwidth} bytes/s";
+    /// Limits all links from the member together to this many bytes per second.
+    "uplink" Uplink { member: Member, bandwidth: Number = "20000", span: Time = "3s" }
+        => "{} can send {bandwidth} bytes/s", Name(member);
+    /// Drops the member's large packets, as a wrong MTU does.
+    "black-hole" BlackHole { member: Member, span: Time = "3s" } => "The links from {} drop large packets", Name(member);
 
     // Leadership and membership
-    "disrupt-leaders" DisruptLeaders { after: Time, span: Time } => "Each new leader gets a fault";
-    "isolate-leaders" IsolateLeaders { after: Time, span: Time } => "Each new leader is cut off";
-    "disrupt-transitions" DisruptTransitions { span: Time } => "Members get faults as they join or load a snapshot";
-    "transfer" Transfer { member: Number } => "The leadership is moved to or from member {member}";
-    "prioritize" Prioritize { member: Number, priority: Number } => "Member {member} gets the priority {priority}";
+
+    /// Asks the leader to hand over to this member, or to step down if it is this member.
+    "transfer" Transfer { member: Member } => "The leadership is moved to or from {}", Name(member);
+    /// Sets the member's leader priority.
+    "prioritize" Prioritize { member: Member, priority: Number = "1" } => "{} gets the priority {priority}", Name(member);
+    /// Cuts off, pauses or kills each new leader within `after` of its election.
+    "disrupt-leaders" DisruptLeaders { after: Time = "100ms", span: Time = "5s" } => "Each new leader gets a fault";
+    /// Cuts off each new leader within `after` of its election, until the next leader is cut off.
+    "isolate-leaders" IsolateLeaders { after: Time = "500ms", span: Time = "5s" } => "Each new leader is cut off";
+    /// Kills or cuts off members just as they join, hand over, rebuild or receive a snapshot.
+    "disrupt-transitions" DisruptTransitions { span: Time = "5s" } => "Members get faults as they join or load a snapshot";
 
     // The archive and the proxy
-    "bucket" Bucket { condition: Word, span: Time } => "The archive's storage is {condition}";
-    "lose-object" LoseObject { position: Number } => "The archive's storage loses an object";
-    "restart-proxy" RestartProxy { down: Time } => "The proxy is down";
-    "break-proxy" BreakProxy { member: Number } => "The proxy's connection to member {member} breaks";
+
+    /// Impairs the archive's storage.
+    "bucket" Bucket { condition: Word = "down", span: Time = "3s" } => "The archive's storage is {condition}";
+    /// Deletes the archive's object with this position in the sorted list of names.
+    "lose-object" LoseObject { position: Number = "0" } => "The archive's storage loses an object";
+    /// Restarts the gRPC proxy.
+    "restart-proxy" RestartProxy { down: Time = "1s" } => "The proxy is down";
+    /// Breaks the gRPC proxy's connection to the member.
+    "break-proxy" BreakProxy { member: Member } => "The proxy's connection to {} breaks", Name(member);
 }
 
 /// Describes a partition.
 fn cut_off(side: u64) -> String {
-    let members = Vec::from_iter((0..u64::BITS).filter(|it| side >> it & 1 == 1).map(|it| it.to_string()));
-    match &members[..] {
-        [member] => format!("Member {member} is cut off"),
-        _ => format!("Members {} are cut off from the rest", members.join(", ")),
+    let members = names(bits(side));
+    if side.is_power_of_two() {
+        format!("{members} is cut off")
+    } else {
+        format!("{members} are cut off from the rest")
     }
 }
 
 /// Names the messages on these links.
 fn messages(LinkSelector { from, to }: LinkSelector) -> String {
-    let end = |word, end: Option<usize>| end.map_or(String::new(), |member| format!(" {word} member {member}"));
+    let end = |word, end: Option<usize>| end.map_or(String::new(), |member| format!(" {word} {}", Name(member)));
     format!("Messages{}{}", end("from", from), end("to", to))
 }

@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn every_operation_survives_being_encoded_and_decoded() {
-        let mut generator = Generator::new(stream(1, Stream::Workload, 0), 0, 5, Setup::draw(0).mix);
+        let mut generator = Generator::new(stream(1, Stream::Workload, 0), 0, 5, Setup::draw(0, None).mix);
         let known = Known { revision: Revision(40), compacted: Revision(3), lease: Some(LeaseId(7)) };
         let leases = [
             Op::LeaseGrant { id: None, ttl: Ttl(3) },
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn every_background_task_survives_being_encoded_and_decoded() {
-        let policies = Policies { auth: true, quota_bytes: Some(1), ..Setup::draw(1).policies };
+        let policies = Policies { auth: true, quota_bytes: Some(1), ..Setup::draw(1, None).policies };
         let mut operator = Operator::new(stream(1, Stream::Operator, 0), policies, 5);
         let mut methods = BTreeSet::new();
         for n in 0..5_000 {

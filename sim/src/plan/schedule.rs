@@ -6,25 +6,26 @@ use crate::devices::disk::DiskOperation;
 use crate::devices::network::LinkSelector;
 use crate::devices::time::{MICRO, Nanos};
 
+pub(crate) mod aim;
 pub(super) mod fields;
 pub(crate) mod file;
 
+pub use aim::AimedFault;
 pub use file::{FILE_BYTES_MAX, ParseError};
-pub(crate) use file::{normalize, parse};
 
-/// The way in which a [straggler](Fault::Straggler) is impaired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Impairment {
+words! {
+    /// The way in which a [straggler](Fault::Straggler) is impaired.
+    pub Impairment:
     /// The member's process is down.
-    Down,
+    Down "down",
     /// The member neither sends nor receives messages.
-    Isolated,
+    Isolated "isolated",
     /// The member receives no messages.
-    Deaf,
+    Deaf "deaf",
     /// The member sends no messages.
-    Mute,
+    Mute "mute",
     /// The member's disk syncs take hundreds of times longer than usual.
-    Slow,
+    Slow "slow"
 }
 
 words! {
@@ -40,7 +41,7 @@ words! {
     HungApplier "hung-applier", Hung "hung"
 }
 
-/// A fault to inject. Members are numbered from 0, and durations are in nanoseconds. A fault with a `span` or `down`
+/// A fault to inject. Members are numbered from 0, so member 0 is printed as `m1`. Durations are in nanoseconds. A fault with a `span` or `down`
 /// field ends automatically after that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -297,13 +298,6 @@ pub enum Fault {
         /// The duration of the fault.
         span: Nanos,
     },
-    /// A member cannot copy its tables.
-    StallCopy {
-        /// The affected member.
-        member: usize,
-        /// The duration of the fault.
-        span: Nanos,
-    },
     /// A member restarts with other limits.
     Reconfigure {
         /// The affected member.
@@ -345,91 +339,32 @@ pub enum Fault {
     },
 }
 
-/// The pattern of the faults that [need a whole run](Fault::needs_whole_run).
-macro_rules! whole_run_faults {
-    () => {
-        Fault::Bucket { .. }
-            | Fault::LoseObject { .. }
-            | Fault::RestartProxy { .. }
-            | Fault::BreakProxy { .. }
-            | Fault::HugeEntries { .. }
-            | Fault::BlackHole { .. }
-            | Fault::SlowCompaction { .. }
-            | Fault::StallCopy { .. }
-            | Fault::Reconfigure { .. }
-            | Fault::Memory { .. }
-            | Fault::Uplink { .. }
-            | Fault::Prioritize { .. }
-            | Fault::Outage { .. }
-    };
-}
-pub(crate) use whole_run_faults;
-
 impl Fault {
     /// Whether only the runs of `quorate-sim` can have this fault. A `Cluster` refuses it. These are the variants from
     /// [`Fault::Bucket`] on, and they never outlast the run's duration.
     #[must_use]
     pub fn needs_whole_run(&self) -> bool {
-        matches!(self, whole_run_faults!())
+        matches!(
+            self,
+            Self::Bucket { .. }
+                | Self::LoseObject { .. }
+                | Self::RestartProxy { .. }
+                | Self::BreakProxy { .. }
+                | Self::HugeEntries { .. }
+                | Self::BlackHole { .. }
+                | Self::SlowCompaction { .. }
+                | Self::Reconfigure { .. }
+                | Self::Memory { .. }
+                | Self::Uplink { .. }
+                | Self::Prioritize { .. }
+                | Self::Outage { .. }
+        )
     }
 
     /// Returns this fault with all times rounded down to microseconds, the resolution of schedule files.
     #[must_use]
     pub fn in_micros(self) -> Self {
         self.map_spans(|span| span / MICRO * MICRO)
-    }
-
-    /// Returns this fault with `change` applied to its durations and delays.
-    pub(crate) fn map_spans(mut self, change: impl Fn(Nanos) -> Nanos) -> Self {
-        let map = |span: &mut Nanos| *span = change(*span);
-        match &mut self {
-            Self::Kill { down, .. }
-            | Self::Upgrade { down, .. }
-            | Self::Power { down, .. }
-            | Self::Wipe { down, .. }
-            | Self::LogBitRot { down, .. }
-            | Self::LoseState { down, .. }
-            | Self::CrashPoint { down, .. }
-            | Self::RestartProxy { down }
-            | Self::Blackout { down } => map(down),
-            Self::Pause { span, .. }
-            | Self::Bucket { span, .. }
-            | Self::BlackHole { span, .. }
-            | Self::StallCopy { span, .. }
-            | Self::Memory { span, .. }
-            | Self::Uplink { span, .. }
-            | Self::HugeEntries { span }
-            | Self::SlowCompaction { span }
-            | Self::Partition { span, .. }
-            | Self::Cut { span, .. }
-            | Self::DiskStall { span, .. }
-            | Self::SlowApply { span, .. }
-            | Self::DiskFull { span, .. }
-            | Self::Throttle { span, .. }
-            | Self::DisruptTransitions { span }
-            | Self::SlowDisk { span, .. } => map(span),
-            Self::DisruptLeaders { after, span } | Self::IsolateLeaders { after, span } => {
-                map(after);
-                map(span);
-            }
-            Self::LossyLinks { reorder_delay_max, span, .. } => {
-                map(reorder_delay_max);
-                map(span);
-            }
-            Self::ClockRate { .. }
-            | Self::WallClock { .. }
-            | Self::Divergence { .. }
-            | Self::StateBitRot { .. }
-            | Self::Transfer { .. }
-            | Self::Straggler { .. }
-            | Self::DiskError { .. }
-            | Self::LoseObject { .. }
-            | Self::BreakProxy { .. }
-            | Self::Reconfigure { .. }
-            | Self::Prioritize { .. }
-            | Self::Outage { .. } => {}
-        }
-        self
     }
 
     /// Returns the fault's duration, or 0 if the fault is instantaneous or permanent.
@@ -447,7 +382,6 @@ impl Fault {
             Self::Pause { span, .. }
             | Self::Bucket { span, .. }
             | Self::BlackHole { span, .. }
-            | Self::StallCopy { span, .. }
             | Self::Memory { span, .. }
             | Self::Uplink { span, .. }
             | Self::HugeEntries { span }
@@ -482,49 +416,17 @@ impl Fault {
     /// Returns the affected members as a bit mask, or 0 if the fault affects all members or whichever member leads.
     #[must_use]
     pub fn members(&self) -> u64 {
-        match *self {
-            Self::Kill { member, .. }
-            | Self::Upgrade { member, .. }
-            | Self::Power { member, .. }
-            | Self::Wipe { member, .. }
-            | Self::LogBitRot { member, .. }
-            | Self::LoseState { member, .. }
-            | Self::Pause { member, .. }
-            | Self::SlowDisk { member, .. }
-            | Self::DiskStall { member, .. }
-            | Self::SlowApply { member, .. }
-            | Self::DiskError { member, .. }
-            | Self::DiskFull { member, .. }
-            | Self::CrashPoint { member, .. }
-            | Self::Divergence { member }
-            | Self::StateBitRot { member }
-            | Self::ClockRate { member, .. }
-            | Self::WallClock { member, .. }
-            | Self::Straggler { member, .. }
-            | Self::BlackHole { member, .. }
-            | Self::StallCopy { member, .. }
-            | Self::Reconfigure { member, .. }
-            | Self::Memory { member, .. }
-            | Self::Uplink { member, .. }
-            | Self::Prioritize { member, .. }
-            | Self::Transfer { member } => 1 << member,
-            Self::Partition { side, .. } => side,
-            Self::Cut { from, to, .. } => 1 << from | 1 << to,
-            Self::LossyLinks { links, .. } | Self::Throttle { links, .. } => {
-                links.from.map_or(0, |from| 1 << from) | links.to.map_or(0, |to| 1 << to)
-            }
-            Self::Blackout { .. }
-            | Self::DisruptLeaders { .. }
-            | Self::IsolateLeaders { .. }
-            | Self::DisruptTransitions { .. }
-            | Self::Bucket { .. }
-            | Self::LoseObject { .. }
-            | Self::RestartProxy { .. }
-            | Self::BreakProxy { .. }
-            | Self::HugeEntries { .. }
-            | Self::SlowCompaction { .. }
-            | Self::Outage { .. } => 0,
-        }
+        self.named_members().into_iter().fold(0, |mask, member| mask | 1 << member)
+    }
+
+    /// Returns the members that the fault names.
+    pub(crate) fn named_members(self) -> Vec<usize> {
+        let mut members = Vec::new();
+        self.map_members(|member| {
+            members.push(member);
+            member
+        });
+        members
     }
 }
 

@@ -15,7 +15,10 @@ use quorate_core::request::{Compare, CompareResult, CompareTarget, KeyRange, Ran
 use quorate_jepsen::history::Op;
 use quorate_member::rpc::Rpc;
 
-use crate::devices::time::{MICRO, MICROS_EXPECTED, Nanos, parse_micros};
+use crate::devices::name::Name;
+use crate::devices::time::{MICROS_EXPECTED, Nanos, parse_micros};
+use crate::plan::schedule::aim::parse_member;
+use crate::plan::schedule::file::Span;
 use crate::plan::workload::Token;
 use crate::plan::workload::client::{ClientRequest, lease_request};
 use crate::plan::workload::credentials::Credentials;
@@ -189,11 +192,11 @@ impl ClientAction {
 impl fmt::Display for ClientAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { at, client, kind } = self;
-        write!(f, "{}us ", at / MICRO)?;
+        write!(f, "{} ", Span(*at))?;
         match kind {
             ActionKind::Request { member, patience, token_choice, rpc, bytes } => {
-                let patience = patience / MICRO;
-                write!(f, "ask client={client} member={member} patience={patience}us ")?;
+                let (member, patience) = (Name(*member), Span(*patience));
+                write!(f, "ask client={client} member={member} patience={patience} ")?;
                 match token_choice {
                     TokenChoice::None => {}
                     TokenChoice::Latest => write!(f, "token=own ")?,
@@ -202,7 +205,7 @@ impl fmt::Display for ClientAction {
                 write!(f, "{rpc:?}={}", Hex(bytes))
             }
             ActionKind::Watch { member, new } => {
-                write!(f, "watch client={client} member={member}")?;
+                write!(f, "watch client={client} member={}", Name(*member))?;
                 new.iter().try_for_each(|create| write!(f, " new={}", Hex(create)))
             }
             ActionKind::WatchMore { new } => {
@@ -259,7 +262,11 @@ impl ClientAction {
             let number = || value.parse::<usize>().map_err(|_| ParseError::Invalid(word.into(), "a number"));
             let twice = match name {
                 "client" => client.replace(number()?).is_some(),
-                "member" if matches!(verb, "ask" | "watch") => member.replace(number()?).is_some(),
+                "member" if matches!(verb, "ask" | "watch") => {
+                    let named =
+                        parse_member(value).ok_or_else(|| ParseError::Invalid(word.into(), "a member such as m1"));
+                    member.replace(named?).is_some()
+                }
                 "patience" if verb == "ask" => patience.replace(span(value)?).is_some(),
                 "token" if verb == "ask" && value == "own" => token_choice.replace(TokenChoice::Latest).is_some(),
                 "token" if verb == "ask" => {
@@ -472,6 +479,7 @@ fn text(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::devices::time::MICRO;
     use crate::plan::workload::client::read_all;
 
     #[test]

@@ -8,17 +8,16 @@ use std::sync::Arc;
 use quorate_core::knob::Knob;
 use quorate_core::rng::Rng;
 use quorate_member::applier::Slices;
-use quorate_member::rpc::Rpc;
 
-use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
-use crate::plan::schedule::{Fault, ScheduledFault, whole_run_faults};
-use crate::plan::script::{ActionKind, ClientAction};
+use crate::plan::schedule::{AimedFault, Fault, ScheduledFault};
+use crate::plan::script::ClientAction;
 use crate::plan::thresholds;
 
 pub(crate) mod archive;
 pub mod budget;
+mod check;
 mod choices;
 mod describe;
 mod draw;
@@ -27,19 +26,26 @@ mod faults;
 mod migration;
 mod no_fsync;
 mod pace;
+mod parts;
 pub mod policies;
 pub mod proxy;
-mod settings;
+mod reader;
+pub(super) mod settings;
 pub(crate) mod small_disks;
 mod v2;
 mod variant;
 mod whole_run;
+mod writer;
 
+use archive::ArchiveSetup;
+use budget::BudgetSetup;
 pub use choices::Choices;
 pub(crate) use draw::pick;
 use draw::ppm;
 use faults::draw_schedule;
 use policies::Policies;
+use proxy::ProxySetup;
+use small_disks::SmallDisks;
 
 /// Random streams, one per purpose: additional draws for one purpose do not change the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,9 +99,6 @@ fn is_crowded_with(seed: u64, feature: &str) -> bool {
 
 /// Maximum number of machines: links are numbered with three bits for each end.
 pub const MACHINES_MAX: usize = 8;
-
-/// An upper bound on how long key clients continue after [`Setup::duration`].
-const EXTRA_TIME_MAX: Nanos = 300 * SECOND;
 
 /// The maximum duration of a run, one day.
 const DURATION_MAX: Nanos = 86_400 * SECOND;
@@ -268,8 +271,6 @@ pub struct Latencies {
 pub enum Mode {
     /// A run without any of the properties below.
     Ordinary,
-    /// The members have small disks, and monitor them.
-    SmallDisks,
     /// The run begins with etcd members.
     Migration,
     /// The members acknowledge writes without syncing them. (`--unsafe-no-fsync`)
@@ -294,6 +295,22 @@ pub struct Setup {
     pub contest: Option<Contest>,
     /// The control plane, if there is one.
     pub control_plane: Option<ControlPlane>,
+    /// The sizes of the members' disks, if they are small.
+    pub small_disks: Option<SmallDisks>,
+    /// The settings of the archivers, if the members archive.
+    pub archive: Option<ArchiveSetup>,
+    /// The gRPC proxy in front of the cluster, if there is one.
+    pub proxy: Option<ProxySetup>,
+    /// The members' memory budget, if it is tiny.
+    pub budget: Option<BudgetSetup>,
+    /// The longest pause of a v2 client between two reads or writes, if there are v2 clients.
+    pub v2_pause: Option<Nanos>,
+    /// Whether the run has failover clients.
+    pub has_failover_clients: bool,
+    /// Whether the failover clients must keep working during the outage.
+    pub requires_failover: bool,
+    /// Whether the healed cluster must pass drills (`final_phase/drills.rs`).
+    pub has_drills: bool,
     /// The number of clients of keys and leases.
     pub clients: usize,
     /// Mean pause of a client between two operations.
@@ -333,6 +350,8 @@ pub struct Setup {
     pub wall_clocks: Vec<i64>,
     /// The faults that the nemesis injects, in the order of their times.
     pub schedule: Vec<ScheduledFault>,
+    /// The faults of a schedule file that name a role, in the order of their times.
+    pub aimed_faults: Vec<AimedFault>,
     /// The time at which all random streams are replaced, and the number that selects the new streams. See
     /// `swarm/variant.rs`.
     pub future: Option<(Nanos, u64)>,
@@ -341,20 +360,17 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Draws the steady run of `seed`: a minute under full load. See also [`Setup::generate`].
+    /// Draws the steady run of `seed`, which has the full load for `duration`, or else for a minute. See also
+    /// [`Setup::generate`].
     #[must_use]
-    pub fn draw(seed: u64) -> Self {
-        Self::draw_with(seed, None)
-    }
-
-    /// Draws the setup of `seed` for a run of this duration; `None`: a minute.
-    #[must_use]
-    pub fn draw_with(seed: u64, duration: Option<Nanos>) -> Self {
+    pub fn draw(seed: u64, duration: Option<Nanos>) -> Self {
         Self::draw_steady(seed, Choices { duration, ..Choices::default() }).completed()
     }
 
-    /// Adds the thresholds, and the faults that need a whole run. They are drawn last, because they depend on the rest.
+    /// Adds the services, the thresholds, and the faults that need a whole run. They are drawn last, because they depend on
+    /// the rest.
     fn completed(mut self) -> Self {
+        self.draw_services();
         self.thresholds = thresholds::draw(&self);
         self.add_faults(whole_run::draw(&self));
         self
@@ -371,10 +387,11 @@ impl Setup {
         self.schedule.iter().filter(|it| !it.fault.needs_whole_run())
     }
 
-    /// Returns a copy that `change` has edited.
+    /// Returns a copy that `change` has edited, with services that suit its new load and duration.
     pub(crate) fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut copy = self.clone();
         change(&mut copy);
+        copy.fit_services();
         copy
     }
 
@@ -400,12 +417,20 @@ impl Setup {
         let late_start = draw::late_start(seed, members, churn.as_ref(), &classes);
         let mut setup = Self {
             seed,
-            mode: if choices.has_small_disks { Mode::SmallDisks } else { Mode::Ordinary },
+            mode: Mode::Ordinary,
             variation: 0,
             members,
             churn,
             contest: draw::contest(seed, &policies),
             control_plane: draw::control_plane(seed, &policies),
+            small_disks: None,
+            archive: None,
+            proxy: None,
+            budget: None,
+            v2_pause: None,
+            has_failover_clients: false,
+            requires_failover: false,
+            has_drills: stream(seed, Stream::Drill, 0).chance(1, 6),
             clients,
             think: SECOND / 200 * clients as u64,
             watchers: pick(&mut stream(seed, Stream::Watch, 1_000), &[(1, 1), (3, 3), (1, 8)]),
@@ -432,21 +457,15 @@ impl Setup {
             clocks,
             wall_clocks: Vec::new(),
             schedule: Vec::new(),
+            aimed_faults: Vec::new(),
             future: None,
             script: None,
         };
+        setup.small_disks = choices.has_small_disks.then(|| setup.draw_small_disks());
         if choices.skips_fsync {
             setup.skip_fsync(choices.faults.is_some());
         }
-        if setup.latencies.apply >= MILLI {
-            // Each read of history takes a turn of the applier. With one revision per read, watchers would never catch
-            // up.
-            setup.knobs.history_bytes_max = setup.knobs.history_bytes_max.max(2_000);
-        }
-        if setup.latencies.apply >= 10 * MILLI {
-            // Each watcher message also takes a turn. Handled one at a time, these messages would saturate the applier.
-            setup.knobs.apply_inputs_max = setup.knobs.apply_inputs_max.max(20);
-        }
+        setup.fit_limits_to_applier();
         if choices.faults.is_none() || classes.lossy_links {
             setup.degraded_links = draw::degraded_links(&setup);
         }
@@ -455,6 +474,19 @@ impl Setup {
         setup.wall_clocks = (0..setup.machines()).map(wall_clock).collect();
         setup.schedule = draw_schedule(&setup);
         setup
+    }
+
+    /// Raises the limits that would keep a slow applier from ever catching up.
+    fn fit_limits_to_applier(&mut self) {
+        if self.latencies.apply >= MILLI {
+            // Each read of history takes a turn of the applier. With one revision per read, watchers would never catch
+            // up.
+            self.knobs.history_bytes_max = self.knobs.history_bytes_max.max(2_000);
+        }
+        if self.latencies.apply >= 10 * MILLI {
+            // Each watcher message also takes a turn. Handled one at a time, these messages would saturate the applier.
+            self.knobs.apply_inputs_max = self.knobs.apply_inputs_max.max(20);
+        }
     }
 
     /// The number of machines for members: those of the initial members, and others for members that join.
@@ -481,12 +513,6 @@ impl Setup {
         self.control_plane.map_or(0, |plane| plane.controllers)
     }
 
-    /// Whether the healed cluster must pass drills (`final_phase/drills.rs`). A sixth of the seeds have drills.
-    #[must_use]
-    pub fn has_drills(&self) -> bool {
-        stream(self.seed, Stream::Drill, 0).chance(1, 6)
-    }
-
     /// The stream for a purpose and the number of a member, link or client.
     #[must_use]
     pub fn stream(&self, purpose: Stream, number: usize) -> Rng {
@@ -500,140 +526,6 @@ impl Setup {
             _ => rng,
         }
     }
-
-    /// Checks that the schedule and the script are valid for this cluster.
-    ///
-    /// # Errors
-    /// The first fault or client action that names a member or client that does not exist, or that would have no
-    /// effect.
-    pub fn check(&self) -> Result<(), String> {
-        let stragglers = |one: Option<usize>| {
-            let is_meant = |it: &&ScheduledFault| matches!(it.fault, Fault::Straggler { member, .. } if one.is_none_or(|one| one == member));
-            self.schedule.iter().filter(is_meant).count()
-        };
-        for scheduled in &self.schedule {
-            let named = match scheduled.fault {
-                Fault::Kill { member, .. }
-                | Fault::Upgrade { member, .. }
-                | Fault::Power { member, .. }
-                | Fault::Wipe { member, .. }
-                | Fault::LogBitRot { member, .. }
-                | Fault::LoseState { member, .. }
-                | Fault::Pause { member, .. }
-                | Fault::SlowDisk { member, .. }
-                | Fault::DiskStall { member, .. }
-                | Fault::SlowApply { member, .. }
-                | Fault::DiskError { member, .. }
-                | Fault::DiskFull { member, .. }
-                | Fault::CrashPoint { member, .. }
-                | Fault::Divergence { member }
-                | Fault::StateBitRot { member }
-                | Fault::ClockRate { member, .. }
-                | Fault::WallClock { member, .. }
-                | Fault::Straggler { member, .. }
-                | Fault::Transfer { member } => member,
-                Fault::Cut { from, to, .. } => from.max(to),
-                Fault::LossyLinks { links, .. } | Fault::Throttle { links, .. } => {
-                    links.from.max(links.to).unwrap_or(0)
-                }
-                Fault::Blackout { .. }
-                | Fault::Partition { .. }
-                | Fault::DisruptLeaders { .. }
-                | Fault::DisruptTransitions { .. }
-                | Fault::IsolateLeaders { .. } => 0,
-                // `Fault::fits` checks their members.
-                whole_run_faults!() => 0,
-            };
-            let wrong = match scheduled.fault {
-                fault if self.is_migration() && self.needs_rebuild_or_upgrade(fault) => {
-                    Some("a migration supports neither damaged members nor other feature levels")
-                }
-                fault if self.skips_fsync() && self.needs_rebuild_or_upgrade(fault) => {
-                    Some("a run without syncs supports neither damaged members nor other feature levels")
-                }
-                Fault::SlowDisk { factor: 0, .. } | Fault::SlowApply { factor: 0, .. } => {
-                    Some("the factor must not be 0")
-                }
-                Fault::SlowDisk { factor: 1_000_000.., .. } | Fault::SlowApply { factor: 1_000_000.., .. } => {
-                    Some("the factor must be less than a million")
-                }
-                Fault::Throttle { bandwidth: 0..1_000, .. } => {
-                    Some("the bandwidth must be at least 1000 bytes per second")
-                }
-                Fault::Cut { from, to, .. } if from == to => Some("a member has no link to itself"),
-                Fault::LossyLinks { links: LinkSelector { from: Some(from), to: Some(to) }, .. }
-                | Fault::Throttle { links: LinkSelector { from: Some(from), to: Some(to) }, .. }
-                    if from == to =>
-                {
-                    Some("a member has no link to itself")
-                }
-                Fault::Partition { side: 0, .. } => Some("that side has no members"),
-                Fault::Partition { side, .. } if side >> self.machines() != 0 => {
-                    Some("that side includes a member that does not exist")
-                }
-                Fault::Partition { side, .. } if side.count_ones() as usize == self.machines() => {
-                    Some("the other side has no members")
-                }
-                Fault::DisruptLeaders { .. } | Fault::IsolateLeaders { .. } if self.machines() == 1 => {
-                    Some("a cluster of one member has no leader changes; use a fault with member=0")
-                }
-                Fault::Straggler { .. } if self.churn.is_some() => {
-                    Some("stragglers are not supported while the membership changes")
-                }
-                Fault::Straggler { .. } if 2 * stragglers(None) >= self.members => {
-                    Some("the other members would not form a majority")
-                }
-                Fault::Straggler { member, .. } if stragglers(Some(member)) > 1 => Some("it is a straggler already"),
-                _ if scheduled.at > self.duration => Some("the time is after the end of the run"),
-                fault if fault.needs_whole_run() && !fault.fits(self) => {
-                    Some("this run lacks the member or the feature")
-                }
-                _ => None,
-            };
-            if let Some(wrong) = wrong {
-                return Err(format!("{scheduled}: {wrong}"));
-            }
-            if named >= self.machines() {
-                return Err(format!("{scheduled}: there are {} members", self.machines()));
-            }
-            if matches!(scheduled.fault, Fault::ClockRate { ppm, .. } if ppm.abs() > DRIFT_PPM_MAX) {
-                return Err(format!("{scheduled}: the maximum clock drift is {DRIFT_PPM_MAX} ppm"));
-            }
-        }
-        self.check_script()
-    }
-
-    fn check_script(&self) -> Result<(), String> {
-        for action in self.script.iter().flat_map(|script| script.iter()) {
-            let operator = self.clients + self.watchers + 1;
-            let (clients, member) = match action.kind {
-                ActionKind::Request { member, rpc, .. }
-                    if action.client == operator && self.policies.has_operator() =>
-                {
-                    if matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive) {
-                        return Err(format!("{action}: the operator does not send {rpc:?}"));
-                    }
-                    (operator + 1, member)
-                }
-                ActionKind::Request { member, .. } => (self.clients, member),
-                ActionKind::Watch { member, .. } => (self.watchers, member),
-                ActionKind::WatchMore { .. } | ActionKind::CancelWatch { .. } | ActionKind::Progress => {
-                    (self.watchers, 0)
-                }
-            };
-            let extra_time = if matches!(action.kind, ActionKind::Request { .. }) { EXTRA_TIME_MAX } else { 0 };
-            if action.at > self.duration + extra_time {
-                return Err(format!("{action}: the time is after the end of the run"));
-            }
-            if action.client >= clients {
-                return Err(format!("{action}: there are {clients} such clients"));
-            }
-            if member >= self.machines() {
-                return Err(format!("{action}: there are {} members", self.machines()));
-            }
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -642,7 +534,7 @@ mod tests {
 
     #[test]
     fn every_size_and_a_run_without_faults_are_drawn() {
-        let setups: Vec<_> = (0..2_000).map(Setup::draw).collect();
+        let setups: Vec<_> = (0..2_000).map(|seed| Setup::draw(seed, None)).collect();
         for size in 1..=7 {
             assert!(setups.iter().any(|setup| setup.members == size), "size {size}");
         }
@@ -652,7 +544,7 @@ mod tests {
 
     #[test]
     fn a_seed_always_draws_the_same_setup() {
-        assert_eq!(Setup::draw(42), Setup::draw(42));
-        assert_ne!(Setup::draw(42).schedule, Setup::draw(43).schedule);
+        assert_eq!(Setup::draw(42, None), Setup::draw(42, None));
+        assert_ne!(Setup::draw(42, None).schedule, Setup::draw(43, None).schedule);
     }
 }

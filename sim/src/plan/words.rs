@@ -2,11 +2,16 @@
 
 /// Defines an enum that is parsed from, and printed as, the given words.
 macro_rules! words {
-    ($(#[$doc:meta])* $visibility:vis $name:ident: $($variant:ident $word:literal),+) => {
+    ($(#[$doc:meta])* $visibility:vis $name:ident: $($(#[$variant_doc:meta])* $variant:ident $word:literal),+) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(missing_docs)]
-        $visibility enum $name { $($variant),+ }
+        $visibility enum $name { $($(#[$variant_doc])* $variant),+ }
+
+        impl $name {
+            /// The word of each value.
+            pub(crate) const WORDS: &[&str] = &[$($word),+];
+        }
 
         impl std::str::FromStr for $name {
             type Err = String;
@@ -14,7 +19,7 @@ macro_rules! words {
             fn from_str(word: &str) -> Result<Self, String> {
                 match word {
                     $($word => Ok(Self::$variant),)+
-                    _ => Err(format!("expected one of {}", [$($word),+].join(", "))),
+                    _ => Err(format!("expected one of {}", Self::WORDS.join(", "))),
                 }
             }
         }

@@ -39,7 +39,7 @@ pub(crate) fn embedded_setup(
     if let Some(scheduled) = schedule.iter().find(|it| it.fault.needs_whole_run()) {
         return Err(format!("{scheduled}: only the runs of quorate-sim support this fault"));
     }
-    let mut setup = Setup { thresholds: Vec::new(), ..Setup::draw(seed) };
+    let mut setup = Setup { thresholds: Vec::new(), ..Setup::draw(seed, None) };
     let policies =
         Policies { auth: false, quota_bytes: None, auto_compaction: None, lease_bursts: false, ..setup.policies };
     setup.knobs.heartbeat = 100 * MILLI;
@@ -52,6 +52,7 @@ pub(crate) fn embedded_setup(
     setup.clocks = (0..members).map(|member| (member as u64 * SECOND, 0)).collect();
     (setup.degraded_links, setup.wall_clocks) = (Vec::new(), vec![0; members]);
     setup.script = Some(Arc::from([]));
+    setup.draw_services();
     setup.check()?;
     Ok(setup)
 }

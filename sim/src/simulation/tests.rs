@@ -22,7 +22,7 @@ use crate::plan::swarm::{Choices, Setup};
 /// Three healthy members whose logs are compacted.
 fn world() -> World {
     let mut setup = (0..)
-        .map(|seed| Setup::draw_with(seed, Some(20 * SECOND)))
+        .map(|seed| Setup::draw(seed, Some(20 * SECOND)))
         .find(|it| it.members == 3 && it.churn.is_none() && !it.policies.has_operator() && it.network.bandwidth == 0)
         .expect("one of many");
     (setup.schedule, setup.degraded_links) = (Vec::new(), Vec::new());
@@ -77,7 +77,8 @@ fn an_incarnation_that_a_quorum_needs_is_not_excluded() {
 /// A learner may join after all faults have ended. The liveness check does not wait for a machine that is still slow.
 #[test]
 fn machines_without_a_member_are_healed_too() {
-    let setup = (0..).map(Setup::draw).find(|setup| setup.machines() > setup.members).expect("one of many");
+    let setup =
+        (0..).map(|seed| Setup::draw(seed, None)).find(|setup| setup.machines() > setup.members).expect("one of many");
     let mut world = World::new(Arc::new(setup), Recording::default());
     let last = world.env.machines.len() - 1;
     assert_eq!(world.env.machines[last].id, None);
@@ -90,7 +91,7 @@ fn machines_without_a_member_are_healed_too() {
 /// be promoted without a log and as a member that has its log.
 #[test]
 fn the_disk_of_a_member_that_starts_admitted_is_not_new() {
-    let mut setup = (0..).map(Setup::draw).find(|setup| setup.machines() == 1).expect("one of many");
+    let mut setup = (0..).map(|seed| Setup::draw(seed, None)).find(|setup| setup.machines() == 1).expect("one of many");
     setup.schedule = Vec::new();
     let mut world = World::new(Arc::new(setup), Recording::default());
     world.advance(5 * SECOND).expect("no fault");
@@ -102,7 +103,7 @@ fn the_disk_of_a_member_that_starts_admitted_is_not_new() {
 
 #[test]
 fn a_frame_that_cannot_be_decoded_is_a_violation() {
-    let mut world = World::new(Arc::new(Setup::draw(1)), Recording::default());
+    let mut world = World::new(Arc::new(Setup::draw(1, None)), Recording::default());
     assert_eq!(world.host().perform_actions(0, 0), Ok(()));
     world.actions.get_or_insert_default().malformed = 1;
     assert_eq!(world.host().perform_actions(0, 0).unwrap_err().oracle, "codec");
@@ -111,7 +112,7 @@ fn a_frame_that_cannot_be_decoded_is_a_violation() {
 #[test]
 #[ignore = "slow: simulates several runs"]
 fn v2_clients_write_read_and_watch_while_nodes_expire() {
-    let setups = (0..).map(|seed| Setup::draw_with(seed, Some(10 * SECOND))).filter(|it| it.v2_pause().is_some());
+    let setups = (0..).map(|seed| Setup::draw(seed, Some(10 * SECOND))).filter(|it| it.v2_pause.is_some());
     let mut checked = std::collections::BTreeSet::new();
     for setup in setups.take(3) {
         let seed = setup.seed;

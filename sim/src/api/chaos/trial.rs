@@ -192,6 +192,7 @@ fn check_tested(ledger: &SharedLedger, last_error: Option<String>) -> Verdict {
 /// Returns the report of a run whose thread could not continue.
 fn abandoned(seed: u64, violation: Violation) -> Report {
     Report {
+        missed_faults: Vec::new(),
         seed,
         hash: 0,
         events: 0,

@@ -34,6 +34,7 @@ pub(super) fn explain(
         let (report, path) = (scheduler.run(setup.clone(), false), directory.path(directory::SCHEDULE));
         if let Some(shrunk) = shrink::to_file(*scheduler, setup, &report, &path, cpu_seconds)? {
             explanation.shrunk = Some((shrunk.events_before, shrunk.setup.events()));
+            explanation.other_seeds = shrunk.recurrence;
             explanation.command = Some(run.shrunk_command(&path));
             *setup = shrunk.setup;
         }

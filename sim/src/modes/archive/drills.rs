@@ -344,7 +344,7 @@ fn orders(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
 
 /// A base that keeps too much old data on the disk is canceled, and is tried again after a pause.
 fn full_disk(ending: &mut Ending<'_>, _: &Timeline) -> Checked {
-    if ending.env().setup.small_disks().is_some() {
+    if ending.env().setup.small_disks.is_some() {
         return Ok(()); // Such a disk computes its own usage.
     }
     let disk = ending.world.env.machines[ending.leader()?].backends.clone();

@@ -1,63 +1,174 @@
 //! The fields of a fault in a schedule file, and the formats of their values.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
-use super::Impairment;
+use super::aim::{Role, Target};
 use super::file::{ParseError, SPAN_MAX, Span, current_name, parse_span};
+use crate::devices::name::Name;
 use crate::devices::network::LinkSelector;
 use crate::devices::time::Nanos;
 
-/// Maximum number of `name=value` fields of a fault: more than any fault has.
-const FIELDS_MAX: usize = 16;
-
 /// The `name=value` pairs after a fault's name.
-pub(crate) struct Fields<'a>(Vec<(&'a str, &'a str)>);
+pub(crate) struct Fields<'a> {
+    values: BTreeMap<&'a str, &'a str>,
+    /// The members that the fields name.
+    pub(super) targets: Vec<Target>,
+    /// The positions in `targets` of each field that names members.
+    positions: BTreeMap<&'a str, Range<usize>>,
+    /// Selects the member that is read from a list of members.
+    pub(super) selected: usize,
+}
 
 impl<'a> Fields<'a> {
-    /// Splits a line into the time, the name and the fields of a fault.
-    pub(crate) fn split(line: &'a str) -> Result<(Nanos, &'a str, Self), ParseError> {
-        let mut words = line.split_whitespace();
-        let at = parse_span(words.next().unwrap_or_default())?;
-        let name =
-            words.next().map(current_name).ok_or_else(|| ParseError("expected a fault after the time".into()))?;
-        let fields = words.map(|word| match word.split_once('=') {
-            Some((key, value)) => Ok((current_name(key), value)),
-            None => Err(ParseError(format!("expected name=value, found {word}"))),
-        });
-        let fields = Fields(fields.collect::<Result<_, _>>()?);
-        if fields.0.len() > FIELDS_MAX {
-            return Err(ParseError(format!("{name} has more than {FIELDS_MAX} fields")));
-        }
-        for (n, (key, _)) in fields.0.iter().enumerate() {
-            if fields.0[..n].iter().any(|(other, _)| other == key) {
-                return Err(ParseError(format!("{key}= is given twice")));
+    /// Parses the `words` after the name of a fault, which has the fields `known`, each with its default.
+    pub(super) fn parse(
+        fault: &str,
+        known: &[(&'static str, Option<&'static str>)],
+        words: impl Iterator<Item = &'a str>,
+    ) -> Result<Self, ParseError> {
+        let mut fields = Self { values: BTreeMap::new(), targets: Vec::new(), positions: BTreeMap::new(), selected: 0 };
+        let expected = || Vec::from_iter(known.iter().map(|(name, _)| format!("{name}="))).join(", ");
+        for word in words {
+            let Some((name, value)) = word.split_once('=') else {
+                return Err(ParseError(format!("{word} is not name=value: {fault} has {}", expected())));
+            };
+            let (name, targets) = match current_name(name) {
+                "side" if fault == "partition" => ("member", Some(parse_mask(value))),
+                name @ ("member" | "from" | "to") => (name, Some(parse_targets(name, value))),
+                name => (name, None),
+            };
+            if known.iter().all(|(other, _)| *other != name) {
+                return Err(ParseError(format!("{fault} has no {name}=, only {}", expected())));
+            }
+            if fields.values.insert(name, value).is_some() {
+                return Err(ParseError(format!("{name}= is given twice")));
+            }
+            if let Some(targets) = targets {
+                let added = targets.and_then(|targets| fields.add_targets(name, targets));
+                added.map_err(|error| ParseError(format!("{word}: {error}")))?;
             }
         }
-        Ok((at, name, fields))
+        for (name, default) in known.iter().filter_map(|(name, default)| Some((*name, (*default)?))) {
+            fields.values.entry(name).or_insert(default);
+        }
+        Ok(fields)
     }
 
-    /// Rejects a field that `fault` does not have, and therefore does not print.
-    pub(crate) fn check_known(&self, name: &str, fault: &dyn fmt::Display) -> Result<(), ParseError> {
-        let printed = fault.to_string();
-        let unknown = self.0.iter().find(|(key, _)| !printed.contains(&format!(" {key}=")));
-        unknown.map_or(Ok(()), |(key, _)| Err(ParseError(format!("{name} has no {key}="))))
+    fn add_targets(&mut self, name: &'a str, targets: Vec<Target>) -> Result<(), String> {
+        let start = self.targets.len();
+        for target in targets {
+            let is_unique = matches!(target, Target::Member(_) | Target::Role(Role::Leader | Role::Same));
+            if is_unique && self.targets.contains(&target) {
+                return Err("the line names this member twice".into());
+            }
+            self.targets.push(target);
+        }
+        self.positions.insert(name, start..self.targets.len());
+        Ok(())
     }
 
-    fn text(&self, name: &str) -> Result<&'a str, ParseError> {
-        let field = self.0.iter().find(|(key, _)| *key == name);
-        field.map(|(_, text)| *text).ok_or_else(|| ParseError(format!("missing field {name}=")))
+    /// Returns the number of members in the field `member`.
+    pub(super) fn members(&self) -> usize {
+        self.positions.get("member").map_or(0, Range::len)
     }
+
+    fn text(&self, name: &str) -> &'a str {
+        self.values.get(name).expect("the table has a default for each field that names no member")
+    }
+
+    fn positions(&self, name: &str) -> Result<Range<usize>, ParseError> {
+        let missing = || ParseError(format!("missing {name}=: {}", "".parse::<Target>().expect_err("no word")));
+        self.positions.get(name).cloned().ok_or_else(missing)
+    }
+}
+
+fn parse_targets(name: &str, list: &str) -> Result<Vec<Target>, String> {
+    match list.split(',').map(str::parse).collect::<Result<Vec<_>, _>>()? {
+        targets if targets.len() > 1 && name != "member" => Err("expected one member".into()),
+        targets if targets.len() > u8::BITS as usize => Err("no cluster has so many members".into()),
+        targets => Ok(targets),
+    }
+}
+
+/// Parses the bit mask with which saved schedules name the members on one side of a partition.
+fn parse_mask(text: &str) -> Result<Vec<Target>, String> {
+    let mask = text.parse::<u8>().ok().filter(|mask| *mask > 0).ok_or("expected a bit mask from 1 to 255")?;
+    Ok(bits(mask.into()).map(Target::Member).collect())
+}
+
+/// Returns the members in a bit mask.
+pub(crate) fn bits(mask: u64) -> impl Iterator<Item = usize> {
+    (0..u64::BITS as usize).filter(move |member| mask >> member & 1 == 1)
 }
 
 /// The way in which a field of type `T` is written.
 pub(crate) trait Format<T: fmt::Display> {
-    /// Parses the field `name`.
+    /// Parses the field `name`. It returns a member as its position among the line's targets.
     fn read(&self, fields: &Fields<'_>, name: &str) -> Result<T, ParseError>;
 
     /// Prints the field, with a space before it.
     fn write(&self, f: &mut fmt::Formatter<'_>, name: &str, value: T) -> fmt::Result {
         write!(f, " {name}={value}")
+    }
+
+    /// Applies `change` to each member that the field names.
+    fn map_members(&self, _value: &mut T, _change: &mut dyn FnMut(usize) -> usize) {}
+
+    /// Applies `change` to the field if it is a span.
+    fn map_span(&self, _value: &mut T, _change: &dyn Fn(Nanos) -> Nanos) {}
+}
+
+/// One member. A list of members repeats the fault for each of them.
+pub(crate) struct Member;
+
+impl Format<usize> for Member {
+    fn read(&self, fields: &Fields<'_>, name: &str) -> Result<usize, ParseError> {
+        Ok(fields.positions(name)?.start + fields.selected)
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>, name: &str, value: usize) -> fmt::Result {
+        write!(f, " {name}={}", Name(value))
+    }
+
+    fn map_members(&self, value: &mut usize, change: &mut dyn FnMut(usize) -> usize) {
+        *value = change(*value);
+    }
+}
+
+/// A list of members, which the fault keeps as a bit mask.
+pub(crate) struct Side;
+
+impl Format<u64> for Side {
+    fn read(&self, fields: &Fields<'_>, name: &str) -> Result<u64, ParseError> {
+        Ok(fields.positions(name)?.map(|position| 1 << position).sum())
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>, name: &str, value: u64) -> fmt::Result {
+        write!(f, " {name}={}", Vec::from_iter(bits(value).map(|member| Name(member).to_string())).join(","))
+    }
+
+    fn map_members(&self, value: &mut u64, change: &mut dyn FnMut(usize) -> usize) {
+        *value = bits(*value).fold(0, |mask, member| mask | 1 << change(member));
+    }
+}
+
+/// All links, unless the line names a sender with `from=` or a receiver with `to=`.
+pub(crate) struct Links;
+
+impl Format<LinkSelector> for Links {
+    fn read(&self, fields: &Fields<'_>, _name: &str) -> Result<LinkSelector, ParseError> {
+        Ok(LinkSelector { from: Member.read(fields, "from").ok(), to: Member.read(fields, "to").ok() })
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>, _name: &str, value: LinkSelector) -> fmt::Result {
+        write!(f, "{value}")
+    }
+
+    fn map_members(&self, value: &mut LinkSelector, change: &mut dyn FnMut(usize) -> usize) {
+        value.from.iter_mut().chain(&mut value.to).for_each(|member| *member = change(*member));
     }
 }
 
@@ -66,18 +177,19 @@ pub(crate) struct Number;
 
 impl<T: FromStr + fmt::Display> Format<T> for Number {
     fn read(&self, fields: &Fields<'_>, name: &str) -> Result<T, ParseError> {
-        let text = fields.text(name)?;
-        text.parse().map_err(|_| ParseError(format!("{name}={text} is not a number")))
+        let text = fields.text(name);
+        text.parse().map_err(|_| ParseError(format!("{name}={text}: expected a whole number")))
     }
 }
 
-/// A number up to this maximum.
-pub(crate) struct AtMost(pub(crate) u64);
+/// A number from the first value to the second.
+pub(crate) struct Between(pub(crate) u64, pub(crate) u64);
 
-impl Format<u64> for AtMost {
+impl Format<u64> for Between {
     fn read(&self, fields: &Fields<'_>, name: &str) -> Result<u64, ParseError> {
-        let (value, max): (u64, _) = (Number.read(fields, name)?, self.0);
-        if value > max { Err(ParseError(format!("{name}={value} exceeds the maximum of {max}"))) } else { Ok(value) }
+        let (text, Self(min, max)) = (fields.text(name), self);
+        let value = text.parse().ok().filter(|value| (min..=max).contains(&value));
+        value.ok_or_else(|| ParseError(format!("{name}={text}: expected {min} to {max}")))
     }
 }
 
@@ -96,13 +208,17 @@ pub(crate) struct Time;
 
 impl Format<Nanos> for Time {
     fn read(&self, fields: &Fields<'_>, name: &str) -> Result<Nanos, ParseError> {
-        let text = fields.text(name)?;
+        let text = fields.text(name);
         let span = parse_span(text)?;
         if span > SPAN_MAX { Err(ParseError(format!("{name}={text} is longer than a day"))) } else { Ok(span) }
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>, name: &str, value: Nanos) -> fmt::Result {
         write!(f, " {name}={}", Span(value))
+    }
+
+    fn map_span(&self, value: &mut Nanos, change: &dyn Fn(Nanos) -> Nanos) {
+        *value = change(*value);
     }
 }
 
@@ -111,49 +227,7 @@ pub(crate) struct Word;
 
 impl<T: FromStr<Err = String> + fmt::Display> Format<T> for Word {
     fn read(&self, fields: &Fields<'_>, name: &str) -> Result<T, ParseError> {
-        let text = fields.text(name)?;
+        let text = fields.text(name);
         text.parse().map_err(|error| ParseError(format!("{name}={text}: {error}")))
-    }
-}
-
-/// All links, unless the line names a sender with `from=` or a receiver with `to=`.
-pub(crate) struct Links;
-
-impl Format<LinkSelector> for Links {
-    fn read(&self, fields: &Fields<'_>, _name: &str) -> Result<LinkSelector, ParseError> {
-        let end = |name| fields.text(name).is_ok().then(|| Number.read(fields, name)).transpose();
-        Ok(LinkSelector { from: end("from")?, to: end("to")? })
-    }
-
-    fn write(&self, f: &mut fmt::Formatter<'_>, _name: &str, value: LinkSelector) -> fmt::Result {
-        write!(f, "{value}")
-    }
-}
-
-/// The name of an [`Impairment`].
-pub(crate) struct Impaired;
-
-impl Format<Impairment> for Impaired {
-    fn read(&self, fields: &Fields<'_>, name: &str) -> Result<Impairment, ParseError> {
-        let text = fields.text(name)?;
-        let impairment = IMPAIRMENTS.iter().find(|(_, word)| *word == text).map(|(impairment, _)| *impairment);
-        impairment.ok_or_else(|| {
-            ParseError(format!("{name}={text} is not one of {}", IMPAIRMENTS.map(|(_, word)| word).join(", ")))
-        })
-    }
-}
-
-const IMPAIRMENTS: [(Impairment, &str); 5] = [
-    (Impairment::Down, "down"),
-    (Impairment::Isolated, "isolated"),
-    (Impairment::Deaf, "deaf"),
-    (Impairment::Mute, "mute"),
-    (Impairment::Slow, "slow"),
-];
-
-impl fmt::Display for Impairment {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (_, name) = IMPAIRMENTS.iter().find(|(impairment, _)| impairment == self).expect("all are named");
-        f.write_str(name)
     }
 }

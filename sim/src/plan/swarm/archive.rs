@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_core::archive::Policy;
-use quorate_core::rng::Rng;
 use quorate_member::archive::Config;
 
 use super::{Setup, Stream, pick, stream};
@@ -16,14 +15,14 @@ pub(crate) const STREAM: usize = 71_300;
 const BLOCK: u64 = 5;
 
 /// A longer run has no archiver, because the bucket and its oracle keep the whole history in memory.
-const DURATION_MAX: Nanos = 120 * SECOND;
+pub(super) const DURATION_MAX: Nanos = 120 * SECOND;
 
 /// A backlog of this size overflows only under the load of a steady run.
 pub(crate) const AMPLE_BYTES: usize = 1 << 20;
 
 /// The settings of each member's archiver.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ArchiveSetup {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ArchiveSetup {
     pub(crate) config: Config,
     pub(crate) backlog_bytes: usize,
     /// The public key in the members' flags. The simulator only notes for which keys each object is sent.
@@ -55,14 +54,9 @@ pub(super) fn is_drawn(seed: u64) -> bool {
 }
 
 impl Setup {
-    /// Returns the settings of the archivers, in a fifth of all seeds.
-    pub(crate) fn archive(&self) -> Option<ArchiveSetup> {
-        let is_possible = self.policies.uses_reference && !self.is_migration() && self.duration <= DURATION_MAX;
-        (is_possible && is_drawn(self.seed))
-            .then(|| self.draw_archive(&mut stream(self.seed, Stream::Policies, STREAM)))
-    }
-
-    fn draw_archive(&self, rng: &mut Rng) -> ArchiveSetup {
+    /// Draws the settings of the archivers, which suit this run's duration.
+    pub(super) fn draw_archive(&self) -> ArchiveSetup {
+        let rng = &mut stream(self.seed, Stream::Policies, STREAM);
         // A steady run writes far more than a short one.
         let small_bytes = if self.duration < 20 * SECOND { 2_000 } else { 50_000 };
         let mut config = Config::new(Duration::from_nanos(self.knobs.election));

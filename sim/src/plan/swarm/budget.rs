@@ -14,18 +14,25 @@ pub struct BudgetSetup {
     pub unread_per_mille: u64,
 }
 
+/// The number of the budget's random stream. Its first draw decides whether a seed has a budget.
+const STREAM: usize = 3_000;
+
+/// Returns whether `seed` has a budget. A quarter of the seeds do.
+pub(super) fn is_drawn(seed: u64) -> bool {
+    stream(seed, Stream::Setup, STREAM).chance(1, 5) || is_crowded_with(seed, "budget")
+}
+
 impl Setup {
-    /// The members' memory budget, in a quarter of all seeds.
-    #[must_use]
-    pub fn budget(&self) -> Option<BudgetSetup> {
-        let rng = &mut stream(self.seed, Stream::Setup, 3_000);
+    /// Draws a budget that suits this run's duration.
+    pub(super) fn draw_budget(&self) -> BudgetSetup {
+        let rng = &mut stream(self.seed, Stream::Setup, STREAM);
+        let _is_drawn = rng.chance(1, 5);
         // The few and small replies of a short run fill only a smaller budget, and only if clients read them more slowly.
         let scarcity = if self.duration < 20 * SECOND { 4 } else { 1 };
-        let is_drawn = rng.chance(1, 5) || is_crowded_with(self.seed, "budget");
-        (is_drawn && !self.skips_fsync()).then(|| BudgetSetup {
+        BudgetSetup {
             bytes: pick(rng, &[(1, 4_000), (2, 16_000), (1, 100_000 / scarcity)]) / scarcity,
             read_time: pick(rng, &[(2, 1), (1, 10)]) * scarcity * scarcity * MILLI,
             unread_per_mille: pick(rng, &[(1, 0), (2, 5), (1, 30)]) * scarcity,
-        })
+        }
     }
 }

@@ -8,7 +8,6 @@ use crate::devices::time::Nanos;
 
 /// Overrides for [`Setup::generate`](super::Setup::generate). The seed decides every value that is `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Choices {
     /// The length of the fault phase. A run with a chosen duration has the full load.
     pub duration: Option<Nanos>,

@@ -7,8 +7,7 @@ use super::{Churn, Contest, ControlPlane, Latencies, Mix, Setup};
 use crate::devices::time::Nanos;
 
 impl Setup {
-    /// Returns the settings as comment lines of a schedule file. The parser reads the seed from the first line, and
-    /// ignores the other lines.
+    /// Returns the settings as comment lines of a schedule file.
     #[must_use]
     pub fn describe(&self) -> String {
         let Self { seed, members, clients, keys, .. } = self;
@@ -31,12 +30,12 @@ impl Setup {
             ("degraded links (times in ns)", degraded_links),
             ("monotonic clocks (start in ns, drift in ppm)", Some(format!("{:?}", self.clocks))),
             ("wall clock offsets (s)", Some(format!("{:?}", self.wall_clocks))),
-            ("memory budget (times in ns)", self.budget().map(|budget| format!("{budget:?}"))),
-            ("small disks (times in ns)", self.small_disks().map(|disks| format!("{disks:?}"))),
-            ("gRPC proxy", self.proxy().map(|proxy| format!("{proxy:?}"))),
-            ("archive", self.archive().map(|archive| format!("{archive:?}"))),
-            ("v2 clients", self.v2_pause().map(|pause| format!("longest pause {}", duration(pause)))),
-            ("failover clients", self.has_failover_clients().then(|| "on".into())),
+            ("memory budget (times in ns)", self.budget.map(|budget| format!("{budget:?}"))),
+            ("small disks (times in ns)", self.small_disks.map(|disks| format!("{disks:?}"))),
+            ("gRPC proxy", self.proxy.map(|proxy| format!("{proxy:?}"))),
+            ("archive", self.archive.map(|archive| format!("{archive:?}"))),
+            ("v2 clients", self.v2_pause.map(|pause| format!("longest pause {}", duration(pause)))),
+            ("failover clients", self.has_failover_clients.then(|| "on".into())),
         ];
         let mut lines = vec![format!("# seed {seed}: {members} members, {clients} clients, {keys} keys")];
         lines.extend(settings.map(|(label, text)| format!("# {label}: {}", text.as_deref().unwrap_or("none"))));

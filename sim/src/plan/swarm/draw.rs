@@ -32,41 +32,56 @@ pub(super) fn churn(seed: u64, members: usize) -> (Option<Churn>, Vec<(u64, i64)
     if !rng.chance(1, 3) {
         return (None, Vec::new());
     }
-    let churn = Churn {
+    let churn = churn_of(rng, members);
+    (Some(churn), (members..churn.machines).map(|_| (rng.below(1_000 * SECOND), ppm(rng))).collect())
+}
+
+/// Draws how the membership changes in a cluster that has administrators.
+pub(super) fn churn_of(rng: &mut Rng, members: usize) -> Churn {
+    Churn {
         admins: pick(rng, &[(2, 1), (1, 2)]),
         machines: (members + pick(rng, &[(1, 1), (2, 2), (2, 3)])).min(MACHINES_MAX),
         pause: pick(rng, &[(1, 100), (2, 500), (1, 2_000)]) * MILLI,
         strict: rng.chance(1, 2),
         learners_max: pick(rng, &[(3, 1), (1, 3)]),
-    };
-    (Some(churn), (members..churn.machines).map(|_| (rng.below(1_000 * SECOND), ppm(rng))).collect())
+    }
 }
 
 /// Clients that contend. There are none with a quota, because the operator frees space by deleting keys, and only
 /// contenders may delete theirs. They are rarer with users, because they leave no room for the operator's CORRUPT alarms.
 pub(super) fn contest(seed: u64, policies: &Policies) -> Option<Contest> {
     let rng = &mut stream(seed, Stream::Contender, 1_000);
-    let contest = Contest {
+    let contest = contest_of(rng);
+    let is_drawn = rng.chance(if policies.auth { 1 } else { 2 }, 3) && policies.quota_bytes.is_none();
+    is_drawn.then_some(contest)
+}
+
+/// Draws the contenders of a run that has some.
+pub(super) fn contest_of(rng: &mut Rng) -> Contest {
+    Contest {
         contenders: pick(rng, &[(2, 2), (3, 4), (1, 8)]),
         is_election: rng.chance(1, 2),
         pause: pick(rng, &[(2, 2), (2, 10), (1, 60)]) * MILLI,
-    };
-    let is_drawn = rng.chance(if policies.auth { 1 } else { 2 }, 3) && policies.quota_bytes.is_none();
-    is_drawn.then_some(contest)
+    }
 }
 
 /// The control plane, in a quarter of all runs. There is none with a quota, for the same reason as in [`contest`].
 pub(super) fn control_plane(seed: u64, policies: &Policies) -> Option<ControlPlane> {
     let rng = &mut stream(seed, Stream::Controller, 1_000);
-    let plane = ControlPlane {
+    let plane = control_plane_of(rng);
+    let is_drawn = rng.chance(1, 3) && policies.quota_bytes.is_none();
+    is_drawn.then_some(plane)
+}
+
+/// Draws the control plane of a run that has one.
+pub(super) fn control_plane_of(rng: &mut Rng) -> ControlPlane {
+    ControlPlane {
         controllers: pick(rng, &[(2, 2), (3, 3), (1, 5)]),
         objects: pick(rng, &[(1, 4), (3, 16), (2, 60)]),
         page: pick(rng, &[(1, 1), (2, 3), (2, 10), (1, 500)]),
         pause: pick(rng, &[(1, 10), (3, 30), (1, 200)]) * MILLI,
         compaction: pick(rng, &[(1, 300), (2, 2_000), (2, 8_000)]) * MILLI,
-    };
-    let is_drawn = rng.chance(1, 3) && policies.quota_bytes.is_none();
-    is_drawn.then_some(plane)
+    }
 }
 
 /// Returns the fault classes that a cluster with `members` initial members and this workload can have.

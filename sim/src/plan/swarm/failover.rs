@@ -13,22 +13,17 @@ impl Setup {
         self.schedule.iter().any(|it| matches!(it.fault, Fault::Straggler { .. }))
     }
 
-    /// Whether the run has failover clients.
-    pub(crate) fn has_failover_clients(&self) -> bool {
+    /// Whether the seed gives this run failover clients.
+    pub(super) fn draws_failover_clients(&self) -> bool {
         let is_drawn =
             stream(self.seed, Stream::Workload, STREAM).chance(1, 6) || is_crowded_with(self.seed, "failover");
-        (is_drawn && self.allows_failover_clients()) || self.requires_failover()
+        is_drawn || self.draws_required_failover()
     }
 
-    /// Whether failover clients must keep working during the outage. Their timeouts assume at most the default election
-    /// timeout, and a tiny memory budget would give healthy members a reason to refuse calls.
-    pub(crate) fn requires_failover(&self) -> bool {
+    /// Whether the seed requires failover clients to keep working during the outage. Their timeouts assume at most the
+    /// default election timeout, and a tiny memory budget would give healthy members a reason to refuse calls.
+    pub(super) fn draws_required_failover(&self) -> bool {
         let is_drawn = stream(self.seed, Stream::Workload, STREAM + 1).chance(3, 5);
-        let has_headroom = self.knobs.election <= SECOND && self.budget().is_none();
-        is_drawn && self.classes.straggler && has_headroom && self.allows_failover_clients()
-    }
-
-    fn allows_failover_clients(&self) -> bool {
-        !self.is_migration() && !self.skips_fsync()
+        is_drawn && self.classes.straggler && self.knobs.election <= SECOND && self.budget.is_none()
     }
 }

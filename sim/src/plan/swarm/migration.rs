@@ -111,9 +111,6 @@ impl Setup {
             .zip(1..)
             .map(|(step, number)| format!("# step {number}: {step:?}"));
         let settings = format!("{plan:?}").replace(" steps: [],", "");
-        [format!("# migration from etcd (times in ns; member 0 has ID 1): {settings}")]
-            .into_iter()
-            .chain(steps)
-            .collect()
+        [format!("# migration from etcd (times in ns; m1 has ID 1): {settings}")].into_iter().chain(steps).collect()
     }
 }

@@ -3,9 +3,7 @@
 //! Such a cluster can lose committed entries, so the oracles that follow its log do not apply. The run has only the
 //! features that the clients' history can check alone.
 
-use std::time::Duration;
-
-use super::policies::Policies;
+use super::policies::{Policies, SESSION_TTL};
 use super::{Classes, Mix, Mode, Setup};
 use crate::devices::time::MICRO;
 
@@ -29,7 +27,7 @@ impl Setup {
         self.mode = Mode::NoFsync;
         self.policies = Policies {
             auth: false,
-            session_ttl: Duration::from_micros(470),
+            session_ttl: SESSION_TTL,
             quota_bytes: None,
             auto_compaction: None,
             lease_bursts: false,

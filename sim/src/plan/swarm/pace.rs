@@ -46,7 +46,7 @@ impl Setup {
     }
 
     /// Turns a steady run into a short one. This may change only the values that a schedule file can set.
-    fn shortened(mut self) -> Self {
+    pub(super) fn shortened(mut self) -> Self {
         let rng = &mut stream(self.seed, Stream::Setup, STREAM + 1);
         self.clients = pick(rng, &[(1, 2), (2, 4), (1, 8)]);
         self.think = SECOND * self.clients as u64 / pick(rng, &[(1, 10), (2, 40), (1, 100)]);
@@ -85,7 +85,7 @@ impl Setup {
 
     /// Whether a short run keeps a fault. That is useful only if the other members can form a healthy majority.
     fn keeps_fault(&self) -> bool {
-        let is_drawn = match self.small_disks() {
+        let is_drawn = match self.small_disks {
             Some(_) => self.has_ample_majority(),
             None => stream(self.seed, Stream::Setup, STREAM + 5).chance(1, 4),
         };
@@ -166,7 +166,7 @@ mod tests {
         let generated = (0..400).map(|seed| Setup::generate(seed, Choices::default()));
         let short: Vec<_> = generated.filter(|setup| setup.duration < 60 * SECOND).collect();
         assert!((360..400).contains(&short.len()), "{}", short.len());
-        let steady: Vec<_> = short.iter().map(|setup| Setup::draw(setup.seed)).collect();
+        let steady: Vec<_> = short.iter().map(|setup| Setup::draw(setup.seed, None)).collect();
         let requests_per_fault = |setups: &[Setup]| {
             let requests: u64 = setups.iter().map(|it| it.clients as u64 * it.duration / it.think).sum();
             requests / setups.iter().map(|it| it.basic_faults().count() as u64).sum::<u64>()

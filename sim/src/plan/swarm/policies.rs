@@ -8,6 +8,12 @@ use quorate_core::replica::AutoCompaction;
 use super::{is_crowded_with, pick, stream};
 use crate::plan::swarm::Stream;
 
+/// The server's default for the time that a session lives without being used.
+pub(super) const SESSION_TTL: Duration = Duration::from_secs(300);
+
+/// The bytes of the quota that the records of users take, and also those of changing members.
+pub(super) const RECORDS_BYTES: u64 = 1_000;
+
 /// Settings of the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policies {
@@ -46,7 +52,7 @@ impl Policies {
         let sampled = rng.chance(1, 8) || super::v2::is_drawn(seed) || super::archive::is_drawn(seed);
         Self {
             auth,
-            session_ttl: if long || !auth { Duration::from_secs(300) } else { short },
+            session_ttl: if long || !auth { SESSION_TTL } else { short },
             quota_bytes,
             auto_compaction,
             lease_bursts,
@@ -56,7 +62,7 @@ impl Policies {
 
     /// Raises the quota for the records of users and of changing members, because the final checks cannot delete those.
     pub(super) fn leave_room_for_records(&mut self, has_churn: bool) {
-        let records_bytes = 1_000 * (u64::from(self.auth) + u64::from(has_churn));
+        let records_bytes = RECORDS_BYTES * (u64::from(self.auth) + u64::from(has_churn));
         self.quota_bytes = self.quota_bytes.map(|bytes| bytes + records_bytes);
     }
 

@@ -19,19 +19,26 @@ pub struct ProxySetup {
     pub restarts: u64,
 }
 
+/// The number of the proxy's random stream. Its first draw decides whether a seed has a proxy.
+const STREAM: usize = 1_000;
+
+/// Returns whether `seed` has a proxy. A quarter of the seeds do.
+pub(super) fn is_drawn(seed: u64) -> bool {
+    stream(seed, Stream::Proxy, STREAM).chance(1, 5) || super::is_crowded_with(seed, "proxy")
+}
+
 impl Setup {
-    /// The proxy in front of the cluster, in a quarter of all seeds.
-    #[must_use]
-    pub fn proxy(&self) -> Option<ProxySetup> {
-        let rng = &mut stream(self.seed, Stream::Proxy, 1_000);
-        let is_drawn = rng.chance(1, 5) || super::is_crowded_with(self.seed, "proxy");
-        (is_drawn && !self.skips_fsync()).then(|| ProxySetup {
+    /// Draws the settings of the proxy.
+    pub(super) fn draw_proxy(&self) -> ProxySetup {
+        let rng = &mut stream(self.seed, Stream::Proxy, STREAM);
+        let _is_drawn = rng.chance(1, 5);
+        ProxySetup {
             clients: rng.next_u64() | rng.next_u64() | pick(rng, &[(1, 0), (1, u64::MAX)]),
             leader_required: rng.next_u64(),
             unread_bytes_max: pick(rng, &[(1, 1_000), (1, 20_000), (2, 4 << 20)]),
             is_ordered: rng.chance(1, 4),
             breaks: pick(rng, &[(1, 0), (2, 100), (1, 2_000)]),
             restarts: pick(rng, &[(2, 0), (2, 30), (1, 200)]),
-        })
+        }
     }
 }

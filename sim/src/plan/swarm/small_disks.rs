@@ -2,14 +2,14 @@
 
 use quorate_core::rng::Rng;
 
-use super::{Classes, Mode, Setup, Stream, pick, stream};
+use super::{Classes, Setup, Stream, pick, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::volume::MIB;
 use crate::plan::schedule::{Fault, ScheduledFault};
 
 /// The backend quota. A run with any quota has an operator who frees space and clears alarms, and only clients that
 /// tolerate a refusal.
-pub(super) const QUOTA_BYTES: u64 = 64 * MIB + 470;
+pub(super) const QUOTA_BYTES: u64 = 64 * MIB;
 
 /// The clients of a run write about this many bytes per second to each disk.
 const WRITE_RATE: u64 = 16 * MIB;
@@ -19,7 +19,7 @@ const REAL_ROW_BYTES: u64 = 128;
 
 /// The settings of a run whose members have small disks, and monitor them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SmallDisks {
+pub struct SmallDisks {
     /// The capacity of the smallest disks. The others are two or 16 times as large.
     pub(crate) disk_bytes: u64,
     /// The space that a row takes.
@@ -46,14 +46,9 @@ pub(super) fn is_drawn(seed: u64) -> bool {
 }
 
 impl Setup {
-    /// Returns the sizes of the members' disks, if they are small.
-    pub(crate) fn small_disks(&self) -> Option<SmallDisks> {
-        (self.mode == Mode::SmallDisks).then(|| self.draw_small_disks())
-    }
-
     /// Draws the sizes that suit this run's load and duration.
-    fn draw_small_disks(&self) -> SmallDisks {
-        let v2_rate = self.v2_pause().map_or(0, |pause| 6 * SECOND / pause);
+    pub(super) fn draw_small_disks(&self) -> SmallDisks {
+        let v2_rate = self.v2_pause.map_or(0, |pause| 6 * SECOND / pause);
         let requests_per_second = self.clients as u64 * SECOND / self.think + v2_rate;
         // A burst grants hundreds of leases per second.
         let row_bytes_max = if self.policies.lease_bursts { MIB / 8 } else { MIB };
@@ -74,7 +69,7 @@ impl Setup {
         let is_rich = machine < self.members && self.has_ample_majority();
         let factor =
             pick(&mut space_stream(self.seed, 1_100 + machine), &[(2, 1), (1, 2), (if is_rich { 20 } else { 1 }, 16)]);
-        self.small_disks().map(|disks| disks.disk_bytes * factor)
+        self.small_disks.map(|disks| disks.disk_bytes * factor)
     }
 
     /// Adds the faults in which another program takes most of a disk's free space for a while. Half of them coincide

@@ -26,11 +26,9 @@ pub(super) fn wall_jump(rng: &mut Rng) -> i64 {
 }
 
 impl Setup {
-    /// Returns the longest pause of a v2 client between two reads or writes, or `None` if the seed has no v2 clients.
-    pub(crate) fn v2_pause(&self) -> Option<Nanos> {
-        let rng = &mut stream(self.seed, Stream::Workload, STREAM + 1);
-        (is_drawn(self.seed) && !self.is_migration() && !self.skips_fsync())
-            .then(|| pick(rng, &[(2, 40), (2, 200), (1, 1_000)]) * MILLI)
+    /// Draws the longest pause of a v2 client between two reads or writes.
+    pub(super) fn draw_v2_pause(&self) -> Nanos {
+        pick(&mut stream(self.seed, Stream::Workload, STREAM + 1), &[(2, 40), (2, 200), (1, 1_000)]) * MILLI
     }
 
     /// Returns the feature level of the members' first build. In half of the runs with upgrades, it is below the baseline.

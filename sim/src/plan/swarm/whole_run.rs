@@ -7,29 +7,6 @@ use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::draw::{below, one_of};
 use crate::plan::schedule::{Ailment, Fault, Storage};
 
-impl Fault {
-    /// Whether the run has the part that this fault concerns.
-    pub(super) fn fits(self, setup: &Setup) -> bool {
-        match self {
-            Self::Bucket { .. } | Self::LoseObject { .. } => setup.archive().is_some(),
-            Self::RestartProxy { .. } => setup.proxy().is_some(),
-            Self::BreakProxy { member } => setup.proxy().is_some() && member < setup.machines(),
-            _ if setup.is_migration() => false,
-            Self::BlackHole { member, .. } | Self::Reconfigure { member, .. } => member < setup.machines(),
-            Self::Memory { member, mebibytes, .. } => {
-                member < setup.machines() && (32..=1 << 20).contains(&mebibytes) && !setup.skips_fsync()
-            }
-            Self::Uplink { member, bandwidth, .. } => member < setup.machines() && bandwidth >= 1_000,
-            Self::Prioritize { member, .. } => member < setup.machines() && !setup.skips_fsync(),
-            Self::StallCopy { member, .. } => member < setup.machines() && setup.small_disks().is_some(),
-            Self::Outage { place, .. } => {
-                place < setup.members && setup.churn.is_none() && !setup.policies.restricts_clients()
-            }
-            _ => true,
-        }
-    }
-}
-
 /// Draws the faults that need a whole run, in the order of their times.
 pub(super) fn draw(setup: &Setup) -> Vec<(Nanos, Fault)> {
     let (mut faults, classes) = (outage(setup), setup.classes);
@@ -43,7 +20,7 @@ pub(super) fn draw(setup: &Setup) -> Vec<(Nanos, Fault)> {
         }
     };
     let span = |rng: &mut Rng| (500 + rng.below(5_000)) * MILLI;
-    let (restarts, breaks) = setup.proxy().map_or((0, 0), |proxy| (proxy.restarts, proxy.breaks));
+    let (restarts, breaks) = setup.proxy.map_or((0, 0), |proxy| (proxy.restarts, proxy.breaks));
     add(0, 300, &|rng| {
         use Storage::{Down, Flaky, Full, HeadsOnly, Hung, Inconsistent, Locked, Slow, Unreadable, WriteOnce};
         let rare = one_of(rng, &[Inconsistent, Full, WriteOnce, Unreadable, HeadsOnly]);
@@ -58,8 +35,6 @@ pub(super) fn draw(setup: &Setup) -> Vec<(Nanos, Fault)> {
         span: span(rng),
     });
     add(5, 300 * u64::from(classes.slow_disk), &|rng| Fault::SlowCompaction { span: span(rng) });
-    let stall = |rng: &mut Rng| Fault::StallCopy { member: below(rng, setup.machines()), span: span(rng) };
-    add(6, 1_000 * u64::from(classes.slow_disk), &stall);
     add(7, 150 * u64::from(classes.kill), &|rng| Fault::Reconfigure {
         member: below(rng, setup.machines()),
         variant: below(rng, 1_000),
@@ -70,7 +45,7 @@ pub(super) fn draw(setup: &Setup) -> Vec<(Nanos, Fault)> {
     if stream(setup.seed, Stream::Extremes, 10).chance(1, 4) {
         faults.push((0, Fault::HugeEntries { span: setup.calm_from() }));
     }
-    faults.retain(|(_, fault)| fault.fits(setup));
+    faults.retain(|(_, fault)| setup.lack_for(*fault).is_none());
     faults.sort_by_key(|(at, _)| *at);
     faults
 }
@@ -108,7 +83,7 @@ fn outage(setup: &Setup) -> Vec<(Nanos, Fault)> {
         Deaf, Down, Hung, HungApplier, HungSyncs, Isolated, Mute, OutOfMemory, Paused, RestartedAlone, SlowApplier,
         SlowSyncs,
     };
-    let (rng, has_clients) = (&mut stream(setup.seed, Stream::Schedule, 96), setup.requires_failover());
+    let (rng, has_clients) = (&mut stream(setup.seed, Stream::Schedule, 96), setup.requires_failover);
     let first = if has_clients && rng.chance(1, 2) { below(rng, setup.members) } else { 0 };
     let places = (first..first + (setup.members - 1) / 2).filter(|_| setup.has_outage());
     let strike = |place: usize| {

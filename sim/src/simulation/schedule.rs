@@ -1,0 +1,46 @@
+//! Injects the faults of the schedule, and records which of them have happened.
+
+use super::World;
+use crate::devices::time::Nanos;
+use crate::oracles::{Verdict, Violation};
+use crate::plan::schedule::Fault;
+
+impl World {
+    /// Injects fault `number` of the schedule.
+    pub(super) fn run_scheduled_fault(&mut self, now: Nanos, number: usize) -> Verdict {
+        self.happened[number] = self.inject(now, self.env.setup.schedule[number].fault)?;
+        Ok(())
+    }
+
+    /// Injects aimed fault `number`, if its roles are filled. It has happened if it has hit all of its members.
+    pub(super) fn run_aimed_fault(&mut self, now: Nanos, number: usize) -> Verdict {
+        let faults = self.nemesis.aim.take(&mut self.env, now, number);
+        let mut has_happened = !faults.is_empty();
+        for fault in faults {
+            has_happened &= self.inject(now, fault)?;
+        }
+        self.happened[self.env.setup.schedule.len() + number] = has_happened;
+        Ok(())
+    }
+
+    /// Returns false if the fault is skipped.
+    fn inject(&mut self, now: Nanos, fault: Fault) -> Result<bool, Violation> {
+        let Self { env, oracles, nemesis, actors, .. } = self;
+        if matches!(fault, Fault::Bucket { .. }) {
+            oracles.inspect_archive(env)?;
+        }
+        let has_happened = nemesis.inject_scheduled(env, oracles, now, fault);
+        if let Some(proxy) = actors.proxy.as_mut().filter(|_| has_happened) {
+            proxy.suffer(env, oracles, now, fault)?;
+        }
+        Ok(has_happened)
+    }
+
+    /// Returns the lines of the faults that have not happened.
+    pub(crate) fn missed_faults(&self) -> Vec<String> {
+        let (fixed, aimed) = self.happened.split_at(self.env.setup.schedule.len());
+        let fixed = self.env.setup.schedule.iter().zip(fixed).filter(|(_, has_happened)| !**has_happened);
+        let aimed = self.env.setup.aimed_faults.iter().zip(aimed).filter(|(_, has_happened)| !**has_happened);
+        fixed.map(|(fault, _)| fault.to_string()).chain(aimed.map(|(fault, _)| fault.to_string())).collect()
+    }
+}

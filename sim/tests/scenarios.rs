@@ -1,0 +1,49 @@
+//! Scenarios run as they are written: roles find their members, and a run reports the faults that did not happen.
+
+use std::fs;
+
+use crate::cli::{file, simulator};
+
+/// Runs the simulator, and returns its exit code and its output.
+fn run(arguments: &[&str]) -> (Option<i32>, String) {
+    let output = simulator().args(arguments).output().expect("the simulator starts");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+/// Returns the output of one seed of the scenario `text`, with its log.
+fn log(name: &str, text: &str) -> String {
+    let path = file(name, text);
+    let (code, output) = run(&["--seed=1", "--scheduler=queue", "--log", "--schedule", path.to_str().unwrap()]);
+    fs::remove_file(path).unwrap();
+    assert_eq!(code, Some(0), "{output}");
+    output
+}
+
+/// Returns the member of each logged fault that is called `name`.
+fn hit<'a>(log: &'a str, name: &str) -> Vec<&'a str> {
+    let word = format!(" {name} member=");
+    log.lines().filter_map(|line| line.split_once(&word)?.1.split(' ').next()).collect()
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+fn roles_name_the_members_that_have_them() {
+    let text = "set members=5\nset admins=0\nset late-start=off\nset fault-classes=none\n\
+                0s prioritize member=m4 priority=0\n2s transfer member=m4\n4s partition member=leader span=4s\n\
+                5s power member=follower,follower\n5.5s wall-clock member=same";
+    let log = log("roles", text);
+    let powered = hit(&log, "power");
+    assert_eq!(hit(&log, "partition"), ["m4"], "{log}");
+    assert!(powered.len() == 2 && powered[0] != powered[1] && !powered.contains(&"m4"), "{log}");
+    assert_eq!(hit(&log, "wall-clock"), powered[..1], "{log}");
+    assert!(!log.contains("skipped") && !log.contains("did not happen"), "{log}");
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+fn a_skipped_fault_is_logged_and_reported() {
+    let log = log("skipped", "set members=1\nset admins=0\nset duration=9s\n1s wipe member=m1\n2s kill member=learner");
+    assert!(log.contains("skipped: wipe member=m1 down=1s"), "{log}");
+    assert!(log.contains("skipped, because no member has the role: 2s kill member=learner"), "{log}");
+    assert_eq!(log.lines().filter(|line| line.contains("did not happen")).count(), 2, "{log}");
+}
