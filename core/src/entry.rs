@@ -187,6 +187,3 @@ pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(9);
 /// The feature level of release 0.4.0, which is the oldest release that a member may run. A cluster is below this level
 /// only until all members have reported their support, or while it follows etcd.
 pub const BASELINE: FeatureLevel = FeatureLevel(9);
-
-/// The lowest feature level at which members compress their tables, which is data format 2.
-pub const COMPRESSED_TABLES: FeatureLevel = FeatureLevel(6);

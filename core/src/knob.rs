@@ -28,9 +28,9 @@ knobs! {
     ScanDeletedRevisions ListJobBytes ValuePartCost InlineSteps LoadBucketEntries LoadBlockBytes LoadSpanRecords
     LoadPassedRecords SortCandidates SortGroupBytes ExportChanges ExportPartBytes WatchBatchRevisions
     WatchUnbatchedRevisions WatchGroup RingAgeMicros RingIdleBytes WalWriteBytes WalReadBytes FlushBytes
-    ReclaimPauseMicros SmallTableBytes ConversionRestChecks SpaceRecoveryChecks ListingPieceBytes RangeStreamBytes
+    ReclaimPauseMicros SpaceRecoveryChecks ListingPieceBytes RangeStreamBytes
     EventPartBytes SharedEvents CachedReplies LogRunBytes KeptEntries RebuildDelayMicros LoadChunkRecords
-    ConversionStalledChecks SentByteWeight ChokedPeriods
+    SentByteWeight ChokedPeriods
 }
 
 #[cfg(feature = "knobs")]

@@ -31,7 +31,6 @@ pub mod observer;
 pub mod poll;
 pub mod priority;
 pub mod space;
-pub mod turn;
 
 mod bottleneck;
 mod client_write;
@@ -173,7 +172,6 @@ pub struct Replica {
     candidacy: Candidacy,
     handovers: Handovers,
     space: Space,
-    turn: turn::Turn,
     /// Whether the replica is inactive, after [`io::Output::Excluded`] or [`io::Output::OtherCluster`].
     is_excluded: bool,
     /// The store's revision at the applied index.
@@ -194,7 +192,7 @@ crate::at_rest! {
         parts: raft, leading, waiting, proposals, results, publication, reads, polls, leader_requests, leases, membership,
             exclusion, pace, handovers, space, level;
         lasting: config, member, now, status, leader_since, applied, snapshots_sent, hashes,
-            candidacy, turn, revision, compactor, following, is_fenced, traffic, observer;
+            candidacy, revision, compactor, following, is_fenced, traffic, observer;
     }
 }
 
@@ -244,7 +242,6 @@ impl Replica {
             candidacy: Candidacy::new(config.leader_priority),
             handovers: Handovers::new(member, &config),
             space: Space::default(),
-            turn: turn::Turn::default(),
             is_excluded: false,
             revision: Revision(0),
             compactor: Compactor::new(config.auto_compaction, now),
@@ -314,7 +311,7 @@ impl Replica {
         let earlier_outputs = out.len();
         match input {
             io::Input::Receive { from, message } => self.receive(from, message, out),
-            io::Input::DiskMeasured(disk) => self.disk_measured(disk, out),
+            io::Input::DiskMeasured(disk) => self.disk_measured(disk),
             io::Input::IndexMeasured(index) => self.space.index_measured(index),
             io::Input::LogMemoryChanged(bytes) => {
                 self.raft.limit_log_memory(bytes);
@@ -555,7 +552,7 @@ impl Replica {
             PeerMessage::SpaceVerdict(verdict) => self.on_space_verdict(from, verdict),
             PeerMessage::Offer { offer, read } => self.on_offer(from, offer, read, out),
             PeerMessage::SnapshotSaving(bytes) => self.on_snapshot_saving(from, bytes),
-            PeerMessage::Turn(message) => self.on_turn_message(from, message, out),
+            PeerMessage::Turn { .. } => {}
             PeerMessage::Index(message) => self.on_index_message(from, message, out),
             PeerMessage::Poll(message) => self.on_poll_message(from, message, out),
             PeerMessage::Priority(message) => self.on_priority_message(from, message),

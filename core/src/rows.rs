@@ -61,9 +61,6 @@ pub trait Rows {
     fn kept_bytes(&self) -> u64 {
         0
     }
-
-    /// Tells the backend how to proceed with its [`Conversion`], until the next call. It never waits for the disk.
-    fn convert(&self, _step: ConversionStep) {}
 }
 
 /// A job of [`Rows::run_jobs`].
@@ -98,38 +95,8 @@ pub struct DiskUsage {
     pub transient_bytes: u64,
     /// The size of the rows that are only in memory so far.
     pub unflushed_bytes: u64,
-    /// Whether a defragmentation is running.
-    pub is_reclaiming: bool,
     /// The bytes by which the live tables would be larger without compression.
     pub saved_bytes: u64,
-    /// The state of the conversion, until the tables are compressed.
-    pub conversion: Option<Conversion>,
-}
-
-/// A backend's conversion to compressed tables. It copies all rows, and then switches to the copy in one atomic step.
-/// A crash before that step discards the copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Conversion {
-    /// The latest argument of [`Rows::convert`].
-    pub step: ConversionStep,
-    /// The uncompressed size of the rows that have been copied.
-    pub copied_bytes: u64,
-    /// The size of the copy's tables. It is part of [`DiskUsage::transient_bytes`].
-    pub table_bytes: u64,
-}
-
-/// An instruction to a backend whose tables are not compressed yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ConversionStep {
-    /// Write nothing that an earlier release cannot read.
-    #[default]
-    Forbidden,
-    /// Copy no further rows, but keep the copied ones up to date.
-    Pause,
-    /// Copy rows, and switch after the last one.
-    Copy,
-    /// Delete the copy, because the disk has no room for it.
-    Discard,
 }
 
 impl<R: Rows + ?Sized> Rows for &R {
@@ -159,9 +126,6 @@ impl<R: Rows + ?Sized> Rows for &R {
     }
     fn disk_usage(&self) -> DiskUsage {
         (**self).disk_usage()
-    }
-    fn convert(&self, step: ConversionStep) {
-        (**self).convert(step);
     }
     fn kept_bytes(&self) -> u64 {
         (**self).kept_bytes()

@@ -232,12 +232,6 @@ pub fn applied_index(rows: &dyn Rows) -> LogIndex {
     load::applied_index(rows)
 }
 
-/// Returns the feature level of a state if this is its first row, and `None` for any other row.
-#[must_use]
-pub fn level_in_first_row(key: &[u8], value: &crate::Blob) -> Option<FeatureLevel> {
-    load::level_in_first_row(key, value)
-}
-
 /// Returns the latest processes of each member whose proposals were applied to a backend. The process with the most
 /// recent proposal is the last. A restore from a snapshot file forgets them all.
 #[must_use]

@@ -188,18 +188,9 @@ fn under_a_leader_of_an_earlier_release_a_member_continues_until_its_disk_is_ful
 }
 
 #[test]
-fn members_take_turns_to_convert_their_tables() {
+fn a_request_for_the_turn_to_convert_tables_is_ignored() {
     let mut cluster = elected(3);
-    let mut work = [30; 3];
-    for _ in 0..300 {
-        let holders = Vec::from_iter((0..3).filter(|at| cluster[NodeId(*at as u64 + 1)].replica.has_turn(cluster.now)));
-        assert!(holders.len() <= 1, "{holders:?}");
-        holders.into_iter().for_each(|at| work[at] -= 1);
-        for (id, left) in (1..).zip(work) {
-            cluster
-                .step(NodeId(id), Input::DiskMeasured(Measurement { wants_turn: left > 0, ..Measurement::default() }));
-        }
-        cluster.run(100 * MILLI);
-    }
-    assert!(work.iter().all(|left| *left <= 0), "{work:?}");
+    let (leader, follower, _) = cluster.three();
+    cluster.step(leader, Input::Receive { from: follower, message: PeerMessage::Turn { is_grant: false, at: 7 } });
+    assert_eq!(error(&mut cluster, follower, put("k", "v")), None);
 }

@@ -15,7 +15,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use quorate_core::rng::Rng;
-use quorate_core::rows::{ConversionStep, ROW_KEY_BYTES_MAX, RowWrite, Rows};
+use quorate_core::rows::{ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
 use quorate_launcher::programs;
 use quorate_member::backend::{Backend, Backends, Filling};
@@ -23,8 +23,6 @@ use quorate_storage::fjall::{FjallBackend, FjallBackends, Options};
 
 const GENERATION: Generation = Generation(3);
 const OPTIONS: Options = Options { memtable_bytes: 48 << 10, cache_bytes: 1 << 20 };
-/// The child of this seed also converts the tables, from its second run on.
-const CONVERTING_SEED: u64 = 2;
 const APPLIED: &[u8] = b"applied";
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -104,9 +102,6 @@ fn child() {
     let mut backend = open(Path::new(folder));
     let mut rng = Rng::new(run.seed).split(run.round);
     let mut durable = LogIndex(0);
-    if run.seed == CONVERTING_SEED && run.round > 0 {
-        backend.snapshot().convert(ConversionStep::Copy);
-    }
     for index in backend.durable().0 + 1.. {
         backend.commit(LogIndex(index), &run.batch(index)).unwrap();
         if rng.chance(1, 60) {
@@ -259,7 +254,7 @@ fn a_power_cut_leaves_a_prefix_of_the_batches_1() {
 
 #[test]
 fn a_power_cut_leaves_a_prefix_of_the_batches_2() {
-    torture(CONVERTING_SEED);
+    torture(2);
 }
 
 #[test]

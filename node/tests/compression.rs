@@ -6,7 +6,6 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use crate::level::finalize;
 use crate::process::{Node, cluster, http_get, joiner, unpack, wait_for};
 
 pub(crate) fn metric(node: &Node, name: &str) -> u64 {
@@ -14,13 +13,14 @@ pub(crate) fn metric(node: &Node, name: &str) -> u64 {
     page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
 }
 
-/// Waits until the tables of `node` have `format`, and checks its format file.
-pub(crate) async fn wait_for_format(node: &Node, format: u64) {
-    wait_for("the tables have the format", node, async || metric(node, "quorate_data_format") == format).await;
+/// Checks that `node` reports data format 2, and that its format file names it.
+pub(crate) async fn check_format(node: &Node) {
+    wait_for("the format is measured", node, async || metric(node, "quorate_data_format") > 0).await;
+    assert_eq!(metric(node, "quorate_data_format"), 2);
     let flags = node.flags();
     let data_dir = &flags[flags.iter().rposition(|flag| flag == "--data-dir").unwrap() + 1];
     let text = fs::read_to_string(format!("{data_dir}/member/format")).unwrap();
-    assert_eq!(text, format!("quorate data directory, format {format}\nfeatures:\n"));
+    assert_eq!(text, "quorate data directory, format 2\nfeatures:\n");
 }
 
 async fn put(node: &Node, bytes: usize) -> i64 {
@@ -34,7 +34,7 @@ async fn a_new_cluster_compresses_and_reports_the_size_that_etcd_would() {
     let mut node = cluster(folder.path(), 1).remove(0);
     node.add_flags(&["--snapshot-count=1"]);
     node.start_and_wait();
-    wait_for_format(&node, 2).await;
+    check_format(&node).await;
     let mut maintenance = MaintenanceClient::new(node.channel().await);
     for _ in 0..8 {
         let revision = put(&node, 500_000).await;
@@ -53,7 +53,7 @@ async fn the_threshold_for_a_defragmentation_at_startup_counts_uncompressed_byte
     let mut node = cluster(folder.path(), 1).remove(0);
     node.add_flags(&["--snapshot-count=1", "--bootstrap-defrag-threshold-megabytes=1"]);
     node.start_and_wait();
-    wait_for_format(&node, 2).await;
+    check_format(&node).await;
     put(&node, 1_400_000).await;
     node.flush().await;
     let revision = put(&node, 1).await;
@@ -85,7 +85,7 @@ async fn join(leader: &Node, mut node: Node) -> Node {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: starts many processes"]
-async fn old_and_new_members_keep_format_1_until_the_upgrade_is_finalized() {
+async fn an_old_member_is_converted_at_startup_and_its_snapshot_is_written_in_format_2() {
     let folder = tempfile::tempdir().unwrap();
     unpack("released/format-1-1f126044/one-clean.tar.xz", folder.path());
     let mut first = cluster(folder.path(), 1).remove(0);
@@ -98,12 +98,8 @@ async fn old_and_new_members_keep_format_1_until_the_upgrade_is_finalized() {
     members.member_update(pb::MemberUpdateRequest { id, peer_ur_ls: vec![first.peer_url()] }).await.unwrap();
 
     let second = join(&first, joiner(folder.path(), 2)).await;
-    for format in [1, 2] {
-        wait_for_format(&first, format).await;
-        wait_for_format(&second, format).await;
-        wait_for("the upgrade is finalized", &first, async || finalize(&first, "").await.is_ok()).await;
-    }
-    let third = join(&first, joiner(folder.path(), 3)).await;
-    wait_for_format(&third, 2).await;
-    assert!(second.log().contains("started the conversion") && !third.log().contains("started the conversion"));
+    check_format(&first).await;
+    check_format(&second).await;
+    assert!(first.log().contains("finished the conversion to data format 2"));
+    assert!(!second.log().contains("conversion to data format 2"));
 }

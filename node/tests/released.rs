@@ -17,7 +17,7 @@ use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::compression::wait_for_format;
+use crate::compression::check_format;
 use crate::level::{active_level, wait_for_baseline};
 use crate::process::{Node, cluster, released, unpack};
 use crate::v2;
@@ -159,6 +159,7 @@ async fn data_directories_of_all_formats_open_whole() {
                 nodes[0].wait_ready(starts);
                 check(&nodes[0], hash, lease, 1).await;
                 wait_for_baseline(&nodes[0]).await;
+                check_format(&nodes[0]).await;
                 nodes[0].kill();
             }
         }
@@ -177,7 +178,7 @@ async fn data_directories_of_all_formats_open_whole() {
         nodes[2].wait_ready(1);
         for node in &nodes {
             wait_for_baseline(node).await;
-            wait_for_format(node, 2).await;
+            check_format(node).await;
             check(node, three.0, three.1, 3).await;
         }
     }

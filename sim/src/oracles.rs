@@ -20,7 +20,6 @@ pub mod cache;
 pub(crate) mod catch_up;
 pub(crate) mod class;
 pub mod consensus;
-mod conversion;
 mod decided;
 pub(crate) mod disk_space;
 pub(crate) mod divergence;

@@ -12,7 +12,7 @@ use crate::cause::Cause;
 use crate::client::Client;
 use crate::commands::examine::{Records, catch_up, examine_all};
 use crate::commands::setup::fetch_setups;
-use crate::commands::upgrade::{Build, Converting, Levels, Step};
+use crate::commands::upgrade::{Build, Levels, Step};
 use crate::commands::{Context, client_of, one_member};
 use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
 use crate::failure::{Failure, Result};
@@ -49,7 +49,7 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     for ((summary, levels), cluster) in overview.clusters.iter_mut().zip(upgrades).zip(&examined.clusters) {
         summary.upgrade = levels.pending();
         for (row, member) in summary.rows.iter_mut().zip(&cluster.members) {
-            (row.conversion, row.build) = (levels.conversion(row.id), levels.build(member, cluster));
+            row.build = levels.build(member, cluster);
             row.leader_priority = setups.leader_priority(cluster.id, row.id);
         }
     }
@@ -108,7 +108,6 @@ struct Row {
     progress: Option<(u64, i64)>,
     /// A problem, phrased to follow the member's name.
     problem: Option<String>,
-    conversion: Option<Converting>,
     build: Option<Build>,
     leader_priority: u64,
 }
@@ -128,7 +127,6 @@ impl<'a> Overview<'a> {
                 sentences(Vec::from_iter(cluster.priorities())),
                 sentences(cluster.rows.iter().filter_map(|row| row.build.as_ref()?.note(&row.name)).collect()),
                 sentences(cluster.upgrade.map(|step| step.note(self.program)).unwrap_or_default()),
-                sentences(cluster.rows.iter().filter_map(|row| Some(row.conversion?.note(&row.name))).collect()),
                 sentences(cluster.problems()),
             ]);
         }
@@ -249,7 +247,6 @@ impl Row {
             id: member.id,
             endpoint: answer.map(|answer| &answer.endpoint).or(url).cloned().unwrap_or_default(),
             role,
-            conversion: None,
             build: None,
             leader_priority: 0,
             progress: answer.map(|answer| (answer.status.raft_applied_index, answer.status.db_size_in_use)),
@@ -283,7 +280,6 @@ impl Row {
             .some("feature_level", self.build.as_ref().and_then(|build| build.level))
             .some("needs_upgrade", self.build.as_ref().map(|build| build.is_old))
             .some("leader_priority", Some(self.leader_priority).filter(|it| *it > 0))
-            .some("conversion", self.conversion.map(Converting::json))
             .some("problem", self.problem.as_deref().map(json::string))
             .build()
     }

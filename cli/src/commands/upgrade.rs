@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_api::quorate::upgrade::v1::{Conversion, FinalizeRequest, LevelsRequest, LevelsResponse};
+use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest, LevelsResponse};
 use quorate_core::entry::BASELINE;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -47,29 +47,6 @@ pub(super) async fn finalize(context: &Context) -> Result<()> {
 /// Returns the step that `upgrade finalize` would take, if there is one.
 pub(super) async fn pending(client: &Arc<Client>, cluster: &Cluster) -> Option<Step> {
     Levels::fetch(client, cluster).await.pending()
-}
-
-/// A member's unfinished conversion to data format 2.
-#[derive(Clone, Copy)]
-pub(super) struct Converting(Conversion);
-
-impl Converting {
-    /// Returns the state's name for scripts, and its description.
-    fn state(self) -> (&'static str, &'static str) {
-        match self.0 {
-            Conversion { is_running: true, .. } => ("running", "is converting"),
-            Conversion { lacks_space: true, .. } => ("waiting_for_space", "is waiting for disk space to convert"),
-            Conversion { .. } => ("waiting_for_turn", "is waiting for its turn to convert"),
-        }
-    }
-
-    pub(super) fn note(self, member: &str) -> String {
-        format!("{member} {} to data format 2: {}% done.", self.state().1, self.0.percent)
-    }
-
-    pub(super) fn json(self) -> String {
-        Object::new().string("state", self.state().0).raw("percent", self.0.percent).build()
-    }
 }
 
 /// The cluster's feature level, and the highest level that any member supports.
@@ -150,10 +127,6 @@ impl Levels {
         Some(self.step()).filter(|step| 0 < step.from && step.from < step.to)
     }
 
-    pub(super) fn conversion(&self, member: u64) -> Option<Converting> {
-        self.0.get(&member)?.as_ref().ok()?.conversion.map(Converting)
-    }
-
     /// Returns the build of `member`, unless the member runs etcd or does not respond.
     pub(super) fn build(&self, member: &Member, cluster: &Cluster) -> Option<Build> {
         let version = member.answer.as_ref().ok()?.quorate.clone();
@@ -218,21 +191,13 @@ mod tests {
     use crate::doctor::Answer;
 
     #[test]
-    fn a_conversion_shows_its_progress_or_its_obstacle() {
-        let state = |is_running, lacks_space| Converting(Conversion { percent: 42, is_running, lacks_space });
-        assert_eq!(state(true, false).note("m1"), "m1 is converting to data format 2: 42% done.");
-        assert_eq!(state(false, true).json(), r#"{"state":"waiting_for_space","percent":42}"#);
-        assert_eq!(state(false, false).json(), r#"{"state":"waiting_for_turn","percent":42}"#);
-    }
-
-    #[test]
     fn a_member_is_old_if_another_has_a_higher_version() {
         let notes = |builds: [(Option<&str>, Option<u32>); 2]| {
             let (mut cluster, mut levels) = (Cluster::default(), Levels(BTreeMap::new()));
             for (id, (version, level)) in (1..).zip(builds) {
                 let answer = Ok(Answer { quorate: version.map(str::to_owned), ..Default::default() });
                 cluster.members.push(Member { id, name: format!("m{id}"), is_learner: false, answer });
-                let reply = level.map(|supported| LevelsResponse { active: 4, supported, conversion: None });
+                let reply = level.map(|supported| LevelsResponse { active: 4, supported });
                 levels.0.insert(id, reply.ok_or_else(|| Status::unimplemented("unknown service")));
             }
             String::from_iter(cluster.members.iter().filter_map(|it| levels.build(it, &cluster)?.note(&it.name)))
@@ -263,7 +228,7 @@ mod tests {
         let answers = [running(1), running(1), running(1), running(0), Err(Cause::of("connection refused"))];
         let member = |(id, answer)| Member { id, name: format!("m{id}"), is_learner: false, answer };
         let cluster = Cluster { members: (1..).zip(answers).map(member).collect(), ..Default::default() };
-        let supports = |supported| Ok(LevelsResponse { active: 4, supported, conversion: None });
+        let supports = |supported| Ok(LevelsResponse { active: 4, supported });
         let levels = [supports(5), supports(4), Err(Status::unimplemented("unknown service")), supports(5)];
         assert_eq!(
             Levels((1..).zip(levels).collect()).refusal(&cluster),

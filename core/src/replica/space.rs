@@ -178,13 +178,10 @@ impl Replica {
     }
 
     /// Handles [`Input::DiskMeasured`].
-    pub(super) fn disk_measured(&mut self, disk: Measurement, out: &mut Vec<Output>) {
+    pub(super) fn disk_measured(&mut self, disk: Measurement) {
         self.space.own.disk = disk;
         if !self.refuses_growth() && self.status.leader.is_some() && self.is_leader_settled() {
             self.space.small_writes = SmallWrites::default();
-        }
-        if disk.wants_turn {
-            self.request_turn(out);
         }
     }
 

@@ -34,11 +34,6 @@ pub(super) fn load(
     load_rows(member, supported, rows, parallel).map_err(|damage| LoadError::Damaged(damage.to_string()))
 }
 
-pub(super) fn level_in_first_row(key: &[u8], value: &Blob) -> Option<FeatureLevel> {
-    let totals: Totals = (key == &rows::totals()[..]).then(|| decode("the totals", value))?.ok()?;
-    Some(totals.feature_level)
-}
-
 pub(super) fn applied_index(rows: &dyn Rows) -> LogIndex {
     let Some(row) = rows.get(&rows::totals()) else { return LogIndex(0) };
     let totals: Totals = decode("the totals", &row).unwrap_or_else(|error| panic!("{error}"));

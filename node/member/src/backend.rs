@@ -125,14 +125,6 @@ pub trait Backends {
 
 /// A bulk loader for the rows of a snapshot.
 pub trait Filling: Send {
-    /// Compresses the tables, so that earlier releases cannot read them. Call this before the first row.
-    ///
-    /// # Errors
-    /// The disk failed.
-    fn compress(&mut self) -> Result<(), BackendError> {
-        Ok(())
-    }
-
     /// Adds a row. Keys must be in strictly ascending order.
     ///
     /// # Errors

@@ -28,7 +28,6 @@ pub mod budget;
 #[cfg(not(feature = "mutants"))]
 pub mod client;
 #[cfg(not(feature = "mutants"))]
-mod compression;
 #[cfg(not(feature = "mutants"))]
 pub mod concurrency;
 pub mod disk;

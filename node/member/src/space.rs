@@ -6,11 +6,9 @@ use std::time::Duration;
 use quorate_core::knob::Knob;
 use quorate_core::reach;
 use quorate_core::replica::space::{Measurement, Room, STEPS_PER_MARGIN};
-use quorate_core::rows::{ConversionStep, DiskUsage, Rows};
+use quorate_core::rows::{DiskUsage, Rows};
 use quorate_core::store::View;
 
-use crate::compression::Schedule;
-use crate::lifecycle::Gate;
 use crate::status::{Code, Status};
 
 /// The interval at which a server checks its disk, and calls [`BackupLimit::check`] for each backup.
@@ -106,30 +104,17 @@ pub struct Monitor {
     good_checks: u32,
     /// The space that the largest possible delete and its compaction take before they free any.
     repair_bytes: u64,
-    conversion: Schedule,
-    is_stopping: bool,
 }
 
 impl Monitor {
-    /// Returns the measurement for the disk that holds the latest state, `rows` and `view`, and directs the conversion of
-    /// its tables. `has_turn` is the result of [`quorate_core::replica::Replica::has_turn`].
-    pub fn measure(&mut self, rows: &dyn Rows, view: &View, has_turn: bool) -> Measurement {
+    /// Returns the measurement for the disk that holds the latest state, `rows` and `view`.
+    pub fn measure(&mut self, rows: &dyn Rows, view: &View) -> Measurement {
         let usage = rows.disk_usage();
-        let (step, wants_turn) = self.conversion.check(usage, view.feature_level(), has_turn);
-        let is_too_late = self.is_stopping && step == ConversionStep::Copy;
-        if usage.conversion.is_some_and(|conversion| conversion.step != step) && !is_too_late {
-            rows.convert(step);
-        }
         if !view.is_unloaded() {
             // Both steps write each key once. The tables already have each key twice, so their size is an upper bound.
             self.repair_bytes = (2 * view.delete_all_bytes().min(live_bytes(view))).min(stored_bytes(usage));
         }
-        Measurement { wants_turn, ..self.classify(usage, live_bytes(view)) }
-    }
-
-    /// Follows the member's gate. A stopping member begins no conversion, because its directory may be about to be removed.
-    pub fn follow(&mut self, gate: Gate) {
-        self.is_stopping = gate.is_stopping();
+        self.classify(usage, live_bytes(view))
     }
 
     /// Returns the time until the next measurement. Fast clients could fill a small margin within [`CHECK_INTERVAL`].

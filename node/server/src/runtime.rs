@@ -484,11 +484,6 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
         self.shared.driver.with(|worker| worker.driver.replica().is_choked())
     }
 
-    /// Returns whether it is this member's turn to convert its tables.
-    pub(crate) fn has_turn(&self) -> bool {
-        self.shared.driver.with(|worker| worker.driver.replica().has_turn(self.now()))
-    }
-
     /// Returns the current time on the member's clock.
     #[must_use]
     pub fn now(&self) -> Instant {

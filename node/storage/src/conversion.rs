@@ -357,7 +357,6 @@ impl Paths {
         let fill = |(index, term), generation| {
             let plan = database.import_member(index, term)?;
             let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(generation)?;
-            filling.compress()?;
             let history = Counted { database, changes };
             let imported = import(&history, &plan, Some(&members), &v2, &mut |key, value| {
                 filling.row(key, value).map_err(|error| SnapshotError::Write(error.to_string()))

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use quorate_core::parallel::Parallel;
 use quorate_core::rng::Rng;
-use quorate_core::rows::{ConversionStep, DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
+use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::store::Tombstones;
 use quorate_core::store::io::Batch;
 use quorate_core::{Blob, Generation, LogIndex, NodeId};
@@ -42,7 +42,7 @@ use self::format::Format;
 use self::shared::{Pinned, Shared};
 use self::workers::Workers;
 use crate::file_disk::sync_dir;
-use crate::file_system::disk_bytes;
+use crate::file_system::{disk_bytes, free_bytes};
 use crate::format_file;
 use crate::parallel::Threads;
 
@@ -119,6 +119,8 @@ pub struct FjallBackends {
     folder: PathBuf,
     options: Options,
     row_cache_bytes: u64,
+    /// Returns the free space for a conversion to data format 2. Tests replace the disk.
+    free_bytes: fn(&Path) -> Option<u64>,
     /// Open generations, and snapshots of them that readers still hold.
     open: Vec<(Generation, Weak<Shared>)>,
 }
@@ -132,7 +134,7 @@ impl FjallBackends {
         fs::create_dir_all(folder).map_err(failed)?;
         sync_dir(folder.parent().unwrap_or(folder)).map_err(failed)?;
         let row_cache_bytes = options.cache_bytes / ROW_CACHE_PART;
-        Ok(Self { folder: folder.to_owned(), options, row_cache_bytes, open: Vec::new() })
+        Ok(Self { folder: folder.to_owned(), options, row_cache_bytes, free_bytes, open: Vec::new() })
     }
 
     /// Adapts the write buffers and the caches to `memory`. Only the row cache grows, because the operating system already
@@ -152,6 +154,19 @@ impl FjallBackends {
 
     fn path(&self, generation: Generation) -> PathBuf {
         self.folder.join(generation.to_string())
+    }
+
+    /// Makes the generation at `path` durable, and removes the files that do not belong to its format. Returns that format.
+    fn prepare(&self, path: &Path) -> Result<Format, BackendError> {
+        let format = scrub::format_of(path)?;
+        if format == Format::Compressed {
+            // An operator may have replaced a lost format file with that of another member.
+            format_file::allow_compression(&self.folder).map_err(failed)?;
+        }
+        clean(path, format).map_err(failed)?;
+        sync_generation(path).map_err(failed)?;
+        sync_dir(&self.folder).map_err(failed)?;
+        Ok(format)
     }
 
     /// Returns the generation at `path` if it is open or still has readers.
@@ -180,15 +195,12 @@ impl Backends for FjallBackends {
             self.fill(generation)?.finish()?;
         }
         check_before_opening(&path)?;
-        let format = scrub::format_of(&path)?;
-        if format == Format::Compressed {
-            // An operator may have replaced a lost format file with that of another member.
-            format_file::allow_compression(&self.folder).map_err(failed)?;
-        }
         let found = HeldTables::new(&path); // An interrupted merge or conversion may have left gigabytes to delete.
-        clean(&path, format).map_err(failed)?;
-        sync_generation(&path).map_err(failed)?;
-        sync_dir(&self.folder).map_err(failed)?;
+        let mut format = self.prepare(&path)?;
+        if format == Format::Plain {
+            compress::run(&path, self.fitted_options(), self.free_bytes)?;
+            format = self.prepare(&path)?;
+        }
         let shared = Arc::new(Shared::open(&path, format, self.fitted_options(), self.row_cache_bytes)?);
         drop(found);
         self.open.retain(|(_, other)| other.strong_count() > 0);
@@ -216,8 +228,11 @@ impl Backends for FjallBackends {
                 remove(old).map_err(failed)?;
             }
         }
+        format_file::allow_compression(&self.folder).map_err(failed)?;
         let options = self.fitted_options();
         let engine = Engine::open(&path, Format::Plain, options, fd_limits::budget().tables, None).map_err(failed)?;
+        let engine = engine.into_compressed().map_err(failed)?;
+        Format::Compressed.mark(&path).map_err(failed)?;
         Ok(FjallFilling::new(engine, options, path, target))
     }
 
@@ -433,10 +448,6 @@ impl Rows for FjallSnapshot {
         self.handle.shared().latest_usage()
     }
 
-    fn convert(&self, step: ConversionStep) {
-        compress::direct(self.handle.shared(), step);
-    }
-
     fn kept_bytes(&self) -> u64 {
         let stored = self.pinned.get().map(|view| &view.stored).filter(|stored| stored.is_snapshot());
         let shared = self.handle.shared();
@@ -455,6 +466,15 @@ impl Rows for FjallSnapshot {
 }
 
 impl FjallSnapshot {
+    /// Returns the data format of the tables. It is 1 only if the disk had no room to convert them at startup.
+    #[must_use]
+    pub fn data_format(&self) -> u32 {
+        match self.handle.shared().engine.format() {
+            Format::Plain => 1,
+            Format::Compressed => 2,
+        }
+    }
+
     /// Terminates the process. If the cause is damage, records it first, because the next process would fail in the
     /// same way.
     fn unreadable(&self, error: &fjall::Error) -> ! {

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
 
 use crate::file_disk::{sync_dir, write_atomically};
 
@@ -13,16 +12,13 @@ fn text(format: u32) -> String {
     format!("{TITLE}{format}\nfeatures:\n")
 }
 
-/// Gives a new directory format 1, because its member may join a cluster that can still be rolled back.
+/// Gives a new directory format 2.
 pub(crate) fn create(member: &Path) -> io::Result<()> {
-    write_atomically(member, "format", &text(1))
+    write_atomically(member, "format", &text(2))
 }
 
 /// Durably raises the data directory that contains `kv` to format 2. Does nothing if `kv` is not in a data directory.
 pub(crate) fn allow_compression(kv: &Path) -> io::Result<()> {
-    /// A conversion and a snapshot from the leader may begin together, and would share the temporary file.
-    static WRITING: Mutex<()> = Mutex::new(());
-    let _only = WRITING.lock().expect("no holder panics");
     let Some(member) = kv.parent() else { return Ok(()) };
     match fs::read(member.join("format")) {
         Ok(found) if found == text(2).as_bytes() => sync_dir(member),

@@ -149,15 +149,12 @@ pub fn restore(
     }
     let mut checked = Ok(());
     let made = EtcdFile::open(file).map_err(RestoreError::from).and_then(|file| {
-        let shortage = Room::at(target, options.wal_dir.as_deref()).shortage_for_file(&file)?;
-        // The server may be an earlier release, which reads only format 1. A later one converts the tables by itself.
-        let compresses = shortage.is_some();
-        match shortage {
+        match Room::at(target, options.wal_dir.as_deref()).shortage_for_file(&file)? {
             Some(shortage) if shortage.prevents_writing() => return Err(RestoreError::Io(shortage.into())),
             Some(shortage) => warn(&shortage),
             None => {}
         }
-        make(&file, options, &part, compresses, &mut |written, total| {
+        make(&file, options, &part, &mut |written, total| {
             if let Some(check) = check.take_if(|check| check.is_finished()) {
                 checked = check.finish();
             }
@@ -230,7 +227,6 @@ fn make(
     file: &EtcdFile<DiskFile>,
     options: &Restore,
     path: &Path,
-    compresses: bool,
     progress: &mut dyn FnMut(u64, u64) -> ControlFlow<()>,
 ) -> Result<Imported, RestoreError> {
     let mut data_dir = DataDir::open(path)?;
@@ -240,9 +236,6 @@ fn make(
     let mut plan = file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)?;
     plan.bump = options.bump.map_or_else(|| bump::choose(file, plan.floor, options), Ok)?;
     let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(UNNAMED)?;
-    if compresses {
-        filling.compress()?;
-    }
     let (mut written, mut next_report) = (0, 0);
     let imported = import(file, &plan, None, &file.v2()?, &mut |key, value| {
         written += (key.len() + value.len()) as u64;

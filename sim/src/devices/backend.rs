@@ -6,7 +6,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use quorate_core::rng::Rng;
-use quorate_core::rows::{ConversionStep, DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
+use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
 use quorate_member::backend::{
     Backend, BackendError, Backends, Defragmentation, Filling, Verification, must_wait_for_flush,
@@ -218,7 +218,7 @@ impl SimBackends {
     }
 
     /// Does the background work on a small disk, and updates the usage that all its generations report.
-    pub(crate) fn measure(&self, can_copy: bool) -> DiskUsage {
+    pub(crate) fn measure(&self) -> DiskUsage {
         let store = &mut *lock(&self.0);
         let Some(volume) = &mut store.volume else { return DiskUsage::default() };
         store.removed.retain(|generation| generation.strong_count() > 0);
@@ -231,8 +231,8 @@ impl SimBackends {
             Some((it.tables.as_mut().filter(|tables| tables.is_open)?, rows))
         });
         let usage = match open {
-            Some((tables, rows)) => volume.measure(tables, rows, bytes - tables.bytes(), can_copy),
-            None => volume.measure(&mut Tables::default(), 0, bytes, can_copy),
+            Some((tables, rows)) => volume.measure(tables, rows, bytes - tables.bytes()),
+            None => volume.measure(&mut Tables::default(), 0, bytes),
         };
         all.iter_mut().for_each(|generation| generation.usage = usage);
         usage
@@ -537,12 +537,6 @@ pub struct SimFilling {
 }
 
 impl Filling for SimFilling {
-    fn compress(&mut self) -> Result<(), BackendError> {
-        assert!(self.last.is_none(), "the format is chosen before the first row");
-        lock(&self.rows).tables.iter_mut().for_each(|tables| tables.conversion = None);
-        Ok(())
-    }
-
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BackendError> {
         lock(&self.store).check(DiskOperation::Write)?;
         let key = Blob::copy(key);
@@ -645,12 +639,6 @@ impl Rows for SimSnapshot {
 
     fn disk_usage(&self) -> DiskUsage {
         lock(&self.rows).usage
-    }
-
-    fn convert(&self, step: ConversionStep) {
-        if let Some(conversion) = lock(&self.rows).tables.as_mut().and_then(|tables| tables.conversion.as_mut()) {
-            conversion.step = step;
-        }
     }
 
     fn kept_bytes(&self) -> u64 {

@@ -3,11 +3,10 @@
 //! The limits of a member are tens of megabytes, and a simulated store has kilobytes. Each row therefore takes the space of
 //! many real ones. New rows are flushed to tables. Deleted rows keep their space until a merge, which writes its result
 //! before it frees anything. A reader of an old state keeps all tables that merges have replaced since.
-//! A conversion writes a compressed copy, which then replaces the tables.
 
 use std::collections::BTreeMap;
 
-use quorate_core::rows::{Conversion, ConversionStep, DiskUsage};
+use quorate_core::rows::DiskUsage;
 use quorate_member::space::margin_bytes;
 
 /// One mebibyte.
@@ -25,8 +24,6 @@ const MERGE_INTERVAL_BYTES: u64 = 8 * MIB;
 const FILE_SYSTEM_BYTES: u64 = 1 << 34;
 /// A merge waits until it can leave this many bytes free. A defragmentation in pieces needs twice as many.
 const MERGE_MARGIN_BYTES: u64 = 8 * MIB;
-/// A conversion copies this many bytes between two measurements.
-const PIECE_BYTES: u64 = 2 * MIB;
 /// Compression saves one part in this many. With more, the disks would rarely fill.
 const SAVED_PART: u64 = 8;
 /// The capacity of a disk that the operator has enlarged.
@@ -75,8 +72,8 @@ impl Volume {
     }
 
     /// Flushes and merges the `tables` of the open generation, which has this many `rows`, and measures the disk. The other
-    /// generations use `other_bytes`. The compressed copy of the tables makes progress only if `can_copy` is true.
-    pub(super) fn measure(&mut self, tables: &mut Tables, rows: usize, other_bytes: u64, can_copy: bool) -> DiskUsage {
+    /// generations use `other_bytes`.
+    pub(super) fn measure(&mut self, tables: &mut Tables, rows: usize, other_bytes: u64) -> DiskUsage {
         let room = self.capacity.saturating_sub(self.foreign_bytes + other_bytes);
         let free = |tables: &Tables| room.saturating_sub(tables.bytes());
         if tables.unflushed_bytes >= BUFFER_BYTES {
@@ -85,14 +82,12 @@ impl Volume {
         if tables.unmerged_bytes >= MERGE_INTERVAL_BYTES {
             tables.merge(rows, free(tables));
         }
-        tables.convert(if can_copy { free(tables) } else { 0 });
         self.usage = DiskUsage {
             free_bytes: Some(free(tables)),
             table_bytes: tables.totals.live_bytes,
             transient_bytes: tables.bytes() - tables.totals.live_bytes + other_bytes,
             unflushed_bytes: tables.unflushed_bytes,
-            saved_bytes: if tables.conversion.is_none() { tables.totals.live_bytes / (SAVED_PART - 1) } else { 0 },
-            conversion: tables.conversion,
+            saved_bytes: tables.totals.live_bytes / (SAVED_PART - 1),
             is_blocked: free(tables) == 0 && tables.unflushed_bytes >= BUFFER_BYTES,
             ..self.usage
         };
@@ -100,6 +95,7 @@ impl Volume {
     }
 }
 
+/// Returns the space that rows of this many `bytes` take in a table.
 fn compressed(bytes: u64) -> u64 {
     bytes - bytes / SAVED_PART
 }
@@ -124,43 +120,18 @@ pub(super) struct Tables {
     pinned: BTreeMap<u64, Totals>,
     /// This is the generation that was opened last.
     pub(super) is_open: bool,
-    /// `None` if the tables are compressed.
-    pub(super) conversion: Option<Conversion>,
 }
 
 impl Tables {
     pub(super) fn new(row_bytes: u64) -> Self {
         let totals = Totals { live_bytes: BASE_BYTES, replaced_bytes: 0 };
-        Self { row_bytes, totals, conversion: Some(Conversion::default()), ..Self::default() }
-    }
-
-    /// Returns the space that rows of this many `bytes` take in a table.
-    fn on_disk(&self, bytes: u64) -> u64 {
-        if self.conversion.is_some() { bytes } else { compressed(bytes) }
-    }
-
-    /// Carries out the member's step of the conversion.
-    fn convert(&mut self, free_bytes: u64) {
-        let Some(copy) = &mut self.conversion else { return };
-        let Totals { live_bytes, replaced_bytes } = self.totals;
-        match copy.step {
-            ConversionStep::Copy if copy.copied_bytes >= live_bytes => {
-                self.totals =
-                    Totals { live_bytes: compressed(live_bytes), replaced_bytes: replaced_bytes + live_bytes };
-                return self.conversion = None;
-            }
-            ConversionStep::Copy => copy.copied_bytes += PIECE_BYTES.min(free_bytes),
-            ConversionStep::Discard => copy.copied_bytes = 0,
-            ConversionStep::Forbidden | ConversionStep::Pause => {}
-        }
-        copy.table_bytes = compressed(copy.copied_bytes);
+        Self { row_bytes, totals, ..Self::default() }
     }
 
     /// Returns the space that the files take.
     pub(super) fn bytes(&self) -> u64 {
         let oldest = self.pinned.values().next().unwrap_or(&self.totals);
-        let copy_bytes = self.conversion.map_or(0, |copy| copy.table_bytes);
-        copy_bytes + self.totals.live_bytes + self.totals.replaced_bytes - oldest.replaced_bytes
+        self.totals.live_bytes + self.totals.replaced_bytes - oldest.replaced_bytes
     }
 
     /// Returns the space that cannot be freed while `batch` has readers.
@@ -187,20 +158,19 @@ impl Tables {
 
     /// Adds a row of a snapshot that is being received.
     pub(super) fn load_row(&mut self) {
-        self.totals.live_bytes += self.on_disk(self.row_bytes);
+        self.totals.live_bytes += compressed(self.row_bytes);
     }
 
     pub(super) fn crash(&mut self) {
         self.unflushed_bytes = 0;
         self.pinned.clear();
-        self.conversion = self.conversion.map(|_| Conversion::default());
     }
 
     /// Writes as much of the write buffer as fits in `free_bytes`.
     fn flush(&mut self, free_bytes: u64) {
         let bytes = self.unflushed_bytes.min(free_bytes);
         self.unflushed_bytes -= bytes;
-        self.totals.live_bytes += self.on_disk(bytes);
+        self.totals.live_bytes += compressed(bytes);
         self.unmerged_bytes += bytes;
     }
 
@@ -214,7 +184,7 @@ impl Tables {
     /// of the live tables.
     fn merge(&mut self, rows: usize, free_bytes: u64) -> u64 {
         let Totals { live_bytes, replaced_bytes } = self.totals;
-        let merged_bytes = live_bytes.min(self.on_disk(BASE_BYTES + rows as u64 * self.row_bytes));
+        let merged_bytes = live_bytes.min(compressed(BASE_BYTES + rows as u64 * self.row_bytes));
         if merged_bytes + MERGE_MARGIN_BYTES <= free_bytes {
             self.totals = Totals { live_bytes: merged_bytes, replaced_bytes: replaced_bytes + live_bytes };
             self.unmerged_bytes = 0;

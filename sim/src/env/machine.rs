@@ -89,8 +89,6 @@ pub(crate) struct Machine {
     pub(crate) memory: Memory,
     /// The member's `--leader-priority`.
     pub(crate) priority: u64,
-    /// Until this time, the compressed copy of the tables makes no progress.
-    pub(crate) copy_stalled_until: Nanos,
     /// Selects other limits for the next starts. See [`Setup::varied_knobs`].
     pub(crate) limits_variant: Option<usize>,
     /// The current process has been leader.
@@ -157,7 +155,6 @@ impl Machine {
             planned_crash: None,
             memory: Memory::default(),
             priority: 0,
-            copy_stalled_until: 0,
             limits_variant: None,
             has_led: false,
             is_rolled_back: false,

@@ -161,13 +161,13 @@ impl Env {
     /// Lets a member follow its memory, once any machine has had a limit.
     pub(crate) fn measure_index(&mut self, now: Nanos, member: usize) {
         if self.measures_indexes {
-            let (memory, local) = (self.machines[member].memory, self.machines[member].clock.read(now));
+            let memory = self.machines[member].memory;
             // The end of a shortage takes effect with a measurement of the disk. Small disks have their own timer.
             let measures_disk = self.setup.small_disks.is_none();
             self.with_process(now, member, |process| {
                 process.follow_memory(memory);
                 if measures_disk {
-                    process.measure_disk(local);
+                    process.measure_disk();
                 }
             });
         }

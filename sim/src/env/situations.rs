@@ -55,7 +55,6 @@ situations! {
     SteppedAside "a member steps aside for lack of disk space",
     FinishedBackup "a backup finishes on a small disk",
     CanceledBackup "a backup is canceled for lack of disk space",
-    Conversion "a member converts its tables",
     ArchiveUpload "an archiver uploads an object",
     ArchiveTakeover "a new leader continues the archive",
     ArchiveRestore "a state is restored from the archive",

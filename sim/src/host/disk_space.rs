@@ -25,19 +25,14 @@ impl Host<'_> {
         if self.env.is_healed {
             machine.backends.enlarge(); // A small disk is a fault, which takes its member out of service.
         }
-        let usage = machine.backends.measure(now >= machine.copy_stalled_until);
+        let usage = machine.backends.measure();
         let free_bytes = usage.free_bytes.unwrap_or(0);
         self.env.trace.event(now, Kind::Disk, member, free_bytes, &[], || format!("{usage:?}"));
         self.oracles.suspicions.tolerate(self.oracles.disk_space.check(self.env, now, member, usage))?;
-        let (level, voters) = (self.oracles.level.committed(), self.oracles.disk_space.calm_voters(now));
-        self.oracles.suspicions.tolerate(self.oracles.conversion.check(self.env, now, member, usage, level, voters))?;
-        if usage.conversion.is_some_and(|copy| copy.copied_bytes > 0) {
-            self.env.situations.note(Situation::Conversion);
-        }
         self.oracles.space.observe_room(self.oracles.disk_space.cluster_room(now));
         let machine = &mut self.env.machines[member];
         let Some(process) = machine.process.as_mut().filter(|_| !machine.paused) else { return Ok(()) };
-        process.measure_disk(machine.clock.read(now));
+        process.measure_disk();
         let status = process.replica().space_status();
         if status.is_short || status.refuses_growth {
             self.env.trace.event(now, Kind::Member, member, 0, &[], || format!("{status:?}"));

@@ -2,7 +2,7 @@
 
 use quorate_core::entry::RecoveryState;
 use quorate_core::replica::Handover;
-use quorate_core::{Instant, LogIndex, NodeId};
+use quorate_core::{LogIndex, NodeId};
 
 use crate::env::member::Process;
 
@@ -22,12 +22,12 @@ pub(super) enum Remedy {
 pub(super) struct Remedies {
     handover: Option<Handover>,
     /// Whether each kind of hold is in force.
-    holds: [bool; 8],
+    holds: [bool; 7],
     log_start: LogIndex,
 }
 
 impl Remedies {
-    pub(super) fn of(process: &Process, now: Instant) -> Self {
+    pub(super) fn of(process: &Process) -> Self {
         let (replica, view) = (process.replica(), &process.published().view);
         let space = replica.space_status();
         let holds = [
@@ -35,7 +35,6 @@ impl Remedies {
             space.refuses_growth,
             replica.wants_rebuild(),
             replica.is_diverged(),
-            replica.has_turn(now),
             replica.status().recovery_state == RecoveryState::Recovering,
             view.alarms().next().is_some(),
             view.is_unloaded(),

@@ -70,9 +70,8 @@ impl Transitions {
 
     /// If the member has begun a remedy in its last turn, this may hit the member, or the one on which the remedy depends.
     fn disrupt_remedy(&mut self, env: &mut Env, now: Nanos, member: usize) {
-        let machine = &env.machines[member];
-        let Some(process) = &machine.process else { return };
-        let remedies = Remedies::of(process, machine.clock.read(now));
+        let Some(process) = &env.machines[member].process else { return };
+        let remedies = Remedies::of(process);
         let Some(remedy) = self.remedies[member].replace(remedies).and_then(|it| remedies.begun_since(it)) else {
             return;
         };

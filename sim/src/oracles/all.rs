@@ -9,7 +9,6 @@ use super::audit::Audit;
 use super::catch_up::CatchUps;
 use super::class::Suspicions;
 use super::consensus::Consensus;
-use super::conversion::Conversions;
 use super::decided::Decided;
 use super::disk_space::DiskSpace;
 use super::divergence::Divergence;
@@ -53,7 +52,6 @@ pub(crate) struct Oracles {
     pub(crate) deep_checks: DeepChecks,
     pub(crate) decided: Decided,
     pub(crate) disk_space: DiskSpace,
-    pub(crate) conversion: Conversions,
     pub(crate) divergence: Divergence,
     pub(crate) failover: Failover,
     pub(crate) history: ClientHistory,
@@ -91,7 +89,6 @@ impl Oracles {
             deep_checks: DeepChecks::new(setup.machines()),
             decided: Decided::default(),
             disk_space: DiskSpace::default(),
-            conversion: Conversions::default(),
             divergence: Divergence::default(),
             failover: Failover::default(),
             history: ClientHistory::new(),

@@ -114,11 +114,6 @@ impl DiskSpace {
         [Room::Ample, Room::Tight].into_iter().find(has_majority).unwrap_or(unsettled)
     }
 
-    /// Returns the machines of the voters if the cluster has been calm for a while, and otherwise none.
-    pub(crate) fn calm_voters(&self, now: Nanos) -> &[usize] {
-        if self.has_lasted(0, now) { &self.voters } else { &[] }
-    }
-
     /// Whether a condition that began at `since` has held in a calm cluster for long enough to take effect.
     fn has_lasted(&self, since: Nanos, now: Nanos) -> bool {
         now > since.max(self.calm_since) + self.settling_time

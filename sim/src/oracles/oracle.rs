@@ -106,7 +106,7 @@ oracles! {
     /// Requests are authorized by users and roles and limited by quota and alarms; hashes agree.
     Audit = "audit" in ["oracles/audit.rs"],
     /// The NOSPACE alarm is raised only if there is no space, and writes and backups do not fill a small disk.
-    Space = "space" in ["oracles/space.rs", "oracles/disk_space.rs", "oracles/conversion.rs", "host/disk_space.rs"],
+    Space = "space" in ["oracles/space.rs", "oracles/disk_space.rs", "host/disk_space.rs"],
     /// A lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked.
     /// A keep-alive that reaches the leader in time keeps its lease, and load alone does not delay its answer.
     Lease = "lease" in [

@@ -14,7 +14,7 @@ pub(super) fn range(knob: Knob) -> RangeInclusive<u32> {
         ChokedPeriods => 1..=2,
         ScanValues | ScanPassedRows | ScanDeletedVersions | SortCandidates | LoadPassedRecords => 1..=4,
         ScanDeletedRevisions | InlineSteps | WatchBatchRevisions | WatchUnbatchedRevisions => 1..=16,
-        ReadRequests | CachedReplies | ConversionRestChecks | SpaceRecoveryChecks | ConversionStalledChecks => 2..=10,
+        ReadRequests | CachedReplies | SpaceRecoveryChecks => 2..=10,
         TreeLeafKeys | TreeChildren => 4..=6,
         LoadBucketEntries | LoadSpanRecords | ExportChanges | ValuePartCost | BacklogWindows | LoadChunkRecords => {
             4..=64
@@ -28,7 +28,6 @@ pub(super) fn range(knob: Knob) -> RangeInclusive<u32> {
         LightLoadMicros => 5_000..=200_000,
         CatchupAgeMicros | RingAgeMicros | ReclaimPauseMicros => 500_000..=4_000_000,
         RebuildDelayMicros => 10_000..=1_000_000,
-        SmallTableBytes => 19 << 20..=48 << 20,
         SentByteWeight => 1..=1 << 20,
     }
 }

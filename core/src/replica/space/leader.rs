@@ -4,7 +4,6 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::{Follower, IndexMessage, Room, SpaceReport, SpaceVerdict};
-use crate::entry::COMPRESSED_TABLES;
 use crate::replica::io::Output;
 use crate::replica::{PeerMessage, Replica};
 use crate::{Instant, NodeId};
@@ -123,10 +122,7 @@ impl Replica {
     }
 
     fn send_verdict(&self, to: NodeId, out: &mut Vec<Output>) {
-        if self.level.active() >= COMPRESSED_TABLES {
-            let message = PeerMessage::SnapshotSaving(self.space.own.disk.saved_bytes);
-            out.push(Output::Send { to, message });
-        }
+        out.push(Output::Send { to, message: PeerMessage::SnapshotSaving(self.space.own.disk.saved_bytes) });
         out.push(Output::Send { to, message: PeerMessage::SpaceVerdict(self.verdict()) });
     }
 

@@ -41,8 +41,6 @@ pub struct Measurement {
     pub small_write_bytes: u64,
     /// The part of `store_bytes` that compression saves.
     pub saved_bytes: u64,
-    /// Whether the member wants the [turn](crate::replica::turn) to convert its tables.
-    pub wants_turn: bool,
 }
 
 /// A measurement of this member's index.

@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest, LevelsResponse};
 use quorate_core::rng::Rng;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::run::cluster::Cluster;
 use crate::run::nemesis::RECOVERY_MAX;
 
 /// How long all members run the same version before the next step.
 const SETTLING: Duration = Duration::from_secs(3);
-/// How long a member may take to convert its tables, including the wait for its turn.
-const CONVERSION_MAX: Duration = Duration::from_secs(300);
 
 /// The two servers of a run with `--upgrade-from`.
 #[derive(Clone, Debug)]
@@ -36,7 +34,7 @@ impl Versions {
         Ok(format!("all members upgraded and rolled back, then {} upgraded again", members.len()))
     }
 
-    /// Upgrades all members, finalizes the upgrade, and checks every member's level and format. Returns a description.
+    /// Upgrades all members, finalizes the upgrade, and checks every member's level. Returns a description.
     pub(crate) async fn finalize(&self, cluster: &mut Cluster, rng: &mut Rng) -> anyhow::Result<String> {
         let members = cluster.numbers();
         install(cluster, &members, &self.new, rng).await?;
@@ -52,11 +50,6 @@ impl Versions {
                 active == level,
                 "m{number} is at feature level {active} after level {level} was finalized"
             );
-            let deadline = Instant::now() + CONVERSION_MAX;
-            while let Some(conversion) = levels(cluster, number).await?.conversion {
-                anyhow::ensure!(Instant::now() < deadline, "m{number} has not converted its tables: {conversion:?}");
-                sleep(SETTLING).await;
-            }
         }
         Ok(format!("feature level {before} before the upgrade was finalized, and {level} after"))
     }

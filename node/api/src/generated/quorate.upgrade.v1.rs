@@ -9,21 +9,6 @@ pub struct LevelsResponse {
     /// The highest feature level that this member supports.
     #[prost(uint32, tag = "2")]
     pub supported: u32,
-    /// Set from the finalization of an upgrade until this member has converted its tables to data format 2.
-    #[prost(message, optional, tag = "3")]
-    pub conversion: ::core::option::Option<Conversion>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Conversion {
-    /// An estimate of the work that is done, from 0 to 99.
-    #[prost(uint32, tag = "1")]
-    pub percent: u32,
-    /// Whether the member is copying rows. Otherwise it waits for its turn, or for disk space.
-    #[prost(bool, tag = "2")]
-    pub is_running: bool,
-    /// Whether the member waits for disk space.
-    #[prost(bool, tag = "3")]
-    pub lacks_space: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinalizeRequest {

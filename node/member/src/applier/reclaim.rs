@@ -158,9 +158,7 @@ mod tests {
         table_bytes: 0,
         transient_bytes: 0,
         unflushed_bytes: 0,
-        is_reclaiming: false,
         saved_bytes: 0,
-        conversion: None,
     };
     const WASTEFUL: Usage = Usage { disk_bytes: 401, logical_bytes: 100, slack_bytes: 100, disk: UNKNOWN };
 

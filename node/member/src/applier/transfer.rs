@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::entry::COMPRESSED_TABLES;
 use quorate_core::replica::{self, ChunkAck, PeerMessage, SnapshotId};
-use quorate_core::{Blob, LogIndex, NodeId, Term, store};
+use quorate_core::{Blob, LogIndex, NodeId, Term};
 
 use super::io::Effects;
 use super::read::{HistoryRead, Read};
@@ -100,11 +99,6 @@ impl<B: Backends> Applier<B> {
         }
         let (id, mut filling) = self.incoming.take().expect("chunk 0 starts the folder");
         assert_eq!(id, snapshot, "one snapshot is received at a time");
-        // A new member learns the cluster's level only from the snapshot. Its first row follows an empty chunk.
-        let level = rows.first().and_then(|(key, value)| store::level_in_first_row(key, value));
-        if level >= Some(COMPRESSED_TABLES) {
-            filling.compress()?;
-        }
         for (key, value) in rows {
             filling.row(key, value)?;
         }

@@ -91,12 +91,6 @@ impl Gate {
         self.is_diverged
     }
 
-    /// Whether the member was told to stop.
-    #[must_use]
-    pub fn is_stopping(self) -> bool {
-        self.is_stopping
-    }
-
     /// Whether the member withholds the HTTP/2 handshake from gRPC clients. They send calls only to endpoints that have
     /// completed it.
     #[must_use]

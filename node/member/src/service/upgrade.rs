@@ -1,11 +1,10 @@
 //! The calls that inspect and finalize an upgrade. etcd does not have them.
 
-use quorate_api::quorate::upgrade::v1::{Conversion, FinalizeRequest, FinalizeResponse, LevelsRequest, LevelsResponse};
+use quorate_api::quorate::upgrade::v1::{FinalizeRequest, FinalizeResponse, LevelsRequest, LevelsResponse};
 use quorate_core::FeatureLevel;
 use quorate_core::command::Command;
-use quorate_core::entry::{COMPRESSED_TABLES, FEATURE_LEVEL};
+use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::rows::ConversionStep;
 use quorate_core::store::Need;
 
 use super::{Access, Method, ServerState};
@@ -26,15 +25,7 @@ impl Method for LevelsRequest {
     }
 
     fn finish((): (), _: Option<Response>, state: &ServerState<'_>) -> Result<LevelsResponse, Status> {
-        let (active, usage) = (state.view.feature_level(), state.rows.disk_usage());
-        let conversion = usage.conversion.filter(|_| active >= COMPRESSED_TABLES).map(|copy| Conversion {
-            percent: (copy.copied_bytes * 100 / usage.table_bytes.max(1)).min(99) as u32,
-            is_running: copy.step == ConversionStep::Copy,
-            lacks_space: copy.step == ConversionStep::Discard,
-        });
-        // A new member has no tables, and is done at once.
-        let conversion = conversion.filter(|_| usage.table_bytes > 0);
-        Ok(LevelsResponse { active: active.0, supported: FEATURE_LEVEL.0, conversion })
+        Ok(LevelsResponse { active: state.view.feature_level().0, supported: FEATURE_LEVEL.0 })
     }
 }
 

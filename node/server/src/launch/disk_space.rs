@@ -39,7 +39,6 @@ impl Disks {
 pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, disks: Disks) {
     let (mut monitor, mut before) = (Monitor::default(), SpaceStatus::default());
     loop {
-        monitor.follow(server.catch_up.gate());
         let usage = server.member.published().rows.disk_usage();
         server.metrics.disk_margin.set(usage.margin_bytes.try_into().unwrap_or(i64::MAX));
         server.metrics.disk_inodes.set(usage.inodes.try_into().unwrap_or(i64::MAX));
@@ -47,9 +46,8 @@ pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<
         let (mut disk, mut directory) = {
             let published = server.member.published();
             server.metrics.table_bytes.set(usage.table_bytes.try_into().unwrap_or(i64::MAX));
-            server.metrics.data_format.set(if usage.conversion.is_some() { 1 } else { 2 });
-            let has_turn = usage.conversion.is_some() && server.member.has_turn();
-            (monitor.measure(&published.rows, &published.view, has_turn), &disks.data_dir)
+            server.metrics.data_format.set(published.rows.data_format().into());
+            (monitor.measure(&published.rows, &published.view), &disks.data_dir)
         };
         if disk.room != Room::Full && disks.is_log_full.load(Ordering::Relaxed) {
             let needed_bytes = wal::Options::default().segment_bytes.into();

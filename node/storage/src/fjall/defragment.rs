@@ -49,7 +49,6 @@ pub(super) fn before_flush(shared: &Shared, bytes: u64, tried: &mut u64) -> Resu
 /// space is fatal.
 pub(super) fn tables(shared: &Shared, enough_bytes: u64) -> Result<(), BackendError> {
     let _only = shared.defragmentation.lock().expect("no holder panics");
-    shared.set_reclaiming(true);
     shared.progress.change(|state| state.is_defragmenting = true);
     // The files of a running merge would make the disk seem fuller than it is.
     drop(shared.merge.lock().expect("no holder panics"));
@@ -63,7 +62,6 @@ pub(super) fn tables(shared: &Shared, enough_bytes: u64) -> Result<(), BackendEr
     shared.progress.change(|state| {
         (state.is_defragmenting, state.is_merge_wanted, state.backlog_runs) = (false, true, state.level_0_runs);
     });
-    shared.set_reclaiming(false);
     result
 }
 
@@ -104,12 +102,7 @@ fn merge_all(shared: &Shared) -> Result<(), BackendError> {
     if shared.progress.state().is_stopped() {
         return Ok(());
     }
-    let attempt = || steps::attempt(shared, shared.engine.rows(), |rows| shared.engine.merge_all(rows));
-    let (format, result) = (shared.engine.format(), attempt());
-    // The end of a conversion cancels the merge, or makes it useless.
-    let is_repeated =
-        format != shared.engine.format() && result.as_ref().err().is_none_or(BackendError::is_out_of_space);
-    if is_repeated { attempt() } else { result }?;
+    steps::attempt(shared, shared.engine.rows(), |rows| shared.engine.merge_all(rows))?;
     shared.measure()?;
     release(shared)
 }

@@ -4,8 +4,7 @@
 
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use fjall::compaction::Leveled;
 use fjall::compaction::filter::Factory;
@@ -38,11 +37,10 @@ const CACHE_BYTES_MIN: u64 = 8 << 20;
 /// The cache has four shards per core, each of which must hold several blocks.
 const CACHE_BYTES_PER_CORE: u64 = 512 << 10;
 
-/// An open fjall database with a keyspace for its rows, and another one if a conversion has begun.
+/// An open fjall database.
 pub(super) struct Engine {
-    /// The keyspace of each [`Format`].
-    keyspaces: [OnceLock<Keyspace>; 2],
-    is_compressed: AtomicBool,
+    rows: Keyspace,
+    format: Format,
     options: Options,
     pub(super) database: Database,
 }
@@ -57,18 +55,14 @@ impl Engine {
         open_tables: usize,
         progress: Option<Arc<Progress>>,
     ) -> fjall::Result<Self> {
-        let (generation, workers) = (path.to_owned(), usize::from(progress.is_none()));
+        let (files, workers) = (TableFiles::of(&format.keyspace(path)), usize::from(progress.is_none()));
+        let table_bytes = files.total_bytes();
         let merges = move |name: &str| -> Option<Arc<dyn Factory>> {
-            let format = Format::ALL.into_iter().find(|format| format.name() == name)?;
-            Some(Arc::new(Merges {
-                progress: progress.clone()?,
-                format,
-                files: TableFiles::of(&format.keyspace(&generation)),
-            }))
+            let progress = progress.clone().filter(|_| name == format.name())?;
+            Some(Arc::new(Merges { progress, files: files.clone() }))
         };
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
         let least = CACHE_BYTES_MIN.max(cores * CACHE_BYTES_PER_CORE);
-        let table_bytes = TableFiles::of(&format.keyspace(path)).total_bytes();
         let database = Database::builder(path)
             // Undocumented. An open generation has no worker, because it runs its merges itself: see `merger.rs`.
             .worker_threads_unchecked(workers)
@@ -80,50 +74,33 @@ impl Engine {
         Self::new(database, format, options)
     }
 
-    /// Opens the database at `path` for reading, with at most `open_tables` open files. It never merges tables.
-    pub(super) fn open_idle(path: &Path, format: Format, open_tables: usize) -> fjall::Result<Self> {
+    /// Opens the database at `path`, with at most `open_tables` open files. It never merges tables by itself.
+    pub(super) fn open_idle(path: &Path, format: Format, options: Options, open_tables: usize) -> fjall::Result<Self> {
         // Undocumented. With a worker, fjall starts to merge level 0 as soon as the database is open.
         let database =
             Database::builder(path).worker_threads_unchecked(0).max_cached_files(Some(open_tables)).open()?;
-        Self::new(database, format, Options::default())
+        Self::new(database, format, options)
     }
 
     fn new(database: Database, format: Format, options: Options) -> fjall::Result<Self> {
-        let is_compressed = AtomicBool::new(format == Format::Compressed);
-        let engine = Self { keyspaces: Default::default(), is_compressed, options, database };
-        engine.open_keyspace(format)?;
-        Ok(engine)
+        let rows = database.keyspace(format.name(), || keyspace_options(format, options))?;
+        assert!(rows.path().ends_with(format.keyspace(Path::new(""))), "{format:?} is in {}", rows.path().display());
+        Ok(Self { rows, format, options, database })
     }
 
-    /// Opens or creates the keyspace of `format`. Do not retry after an error, because fjall would choose another directory.
-    pub(super) fn open_keyspace(&self, format: Format) -> fjall::Result<&Keyspace> {
-        let keyspace = self.database.keyspace(format.name(), || keyspace_options(format, self.options))?;
-        assert!(
-            keyspace.path().ends_with(format.keyspace(Path::new(""))),
-            "{format:?} is in {}",
-            keyspace.path().display()
-        );
-        Ok(self.keyspaces[format as usize].get_or_init(|| keyspace))
-    }
-
-    /// Returns the keyspace of `format`, if it is open.
-    pub(super) fn keyspace(&self, format: Format) -> Option<&Keyspace> {
-        self.keyspaces[format as usize].get()
+    /// Adds an empty compressed keyspace to a database of the plain format, and returns the engine for that keyspace.
+    pub(super) fn into_compressed(self) -> fjall::Result<Self> {
+        Self::new(self.database, Format::Compressed, self.options)
     }
 
     /// Returns the format of [`Engine::rows`].
     pub(super) fn format(&self) -> Format {
-        if self.is_compressed.load(Ordering::Acquire) { Format::Compressed } else { Format::Plain }
+        self.format
     }
 
-    /// Returns the keyspace that has all rows.
+    /// Returns the keyspace of the rows.
     pub(super) fn rows(&self) -> &Keyspace {
-        self.keyspace(self.format()).expect("a keyspace is opened before it is used")
-    }
-
-    /// Makes [`Engine::rows`] return the compressed keyspace, which must be open.
-    pub(super) fn use_compressed(&self) {
-        self.is_compressed.store(true, Ordering::Release);
+        &self.rows
     }
 
     /// Runs the next merge that fjall's strategy chooses, if any. A tree with several levels may need more steps.
@@ -186,8 +163,7 @@ impl Engine {
         self.note_closed_snapshots()?;
         // Undocumented. Otherwise fjall deletes replaced tables only at the end of a later merge, so an idle member
         // would never get the space back.
-        let delete = |rows: &Keyspace| rows.tree.get_version_history_lock().maintenance(rows.path(), self.watermark());
-        self.keyspaces.iter().filter_map(OnceLock::get).try_for_each(delete).map_err(failed)
+        self.rows.tree.get_version_history_lock().maintenance(self.rows.path(), self.watermark()).map_err(failed)
     }
 }
 
@@ -275,7 +251,8 @@ pub(super) fn needed_rows(rows: &Keyspace, survey: Survey) -> fjall::Result<impl
     }))
 }
 
-/// Drops the tables whose keys are all greater than `after` and at most `last`. Undocumented, like [`drop_all`].
+/// Drops the tables whose keys are all greater than `after` and at most `last`. Undocumented, and needed to
+/// free space without a merge.
 pub(super) fn drop_within(rows: &Keyspace, after: Option<&[u8]>, last: &[u8]) -> fjall::Result<()> {
     Ok(rows.tree.drop_range::<&[u8], _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Included(last)))?)
 }
@@ -283,13 +260,6 @@ pub(super) fn drop_within(rows: &Keyspace, after: Option<&[u8]>, last: &[u8]) ->
 /// Returns the number of runs in level 0. Undocumented, and needed because the manifest cannot store more than 255.
 pub(super) fn level_0_runs(rows: &Keyspace) -> usize {
     rows.tree.l0_run_count()
-}
-
-/// Drops all tables. Open snapshots can still read them.
-pub(super) fn drop_all(rows: &Keyspace) -> fjall::Result<()> {
-    // Undocumented. `clear` leaves the files. `delete_keyspace` leaves a tombstone, which can hide a later keyspace
-    // with the same number, because fjall does not recover the sequence number of its own keyspace.
-    Ok(rows.tree.drop_range::<&[u8], _>(..)?)
 }
 
 /// Returns the ID of the next new table. Undocumented, and needed to find the files of a failed merge.
@@ -339,7 +309,6 @@ fn keyspace_options(format: Format, options: Options) -> KeyspaceCreateOptions {
     let mut filters = [FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)); 7];
     filters[1] = FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(14.0));
     filters[6] = FilterPolicyEntry::None;
-    // fjall's default compresses the lower levels, which earlier releases could not read.
     let (compression, block_bytes) = match format {
         Format::Plain => (CompressionType::None, BLOCK_BYTES),
         Format::Compressed => (CompressionType::Lz4, COMPRESSED_BLOCK_BYTES),

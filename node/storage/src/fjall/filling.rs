@@ -14,9 +14,7 @@ use super::Options;
 use super::damage::failed;
 use super::engine::Engine;
 use super::folder::sync_generation;
-use super::format::Format;
 use crate::file_disk::sync_dir;
-use crate::format_file;
 
 /// A table has at least this many bytes of rows, even if write buffers are smaller.
 const TABLE_BYTES_MIN: usize = 2 << 20;
@@ -87,13 +85,6 @@ impl FjallFilling {
 }
 
 impl Filling for FjallFilling {
-    fn compress(&mut self) -> Result<(), BackendError> {
-        format_file::allow_compression(self.path.parent().expect("generations are in a directory")).map_err(failed)?;
-        self.engine.open_keyspace(Format::Compressed).map_err(failed)?;
-        self.engine.use_compressed();
-        Format::Compressed.mark(&self.path).map_err(failed)
-    }
-
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), BackendError> {
         assert!(key.len() <= ROW_KEY_BYTES_MAX, "row key of {} bytes", key.len());
         let Table { bytes, rows } = &self.table;

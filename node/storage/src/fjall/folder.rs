@@ -164,7 +164,7 @@ pub(super) fn free_space(path: &Path) -> String {
 /// Prepares the generation at `path` for fjall: leaves one empty journal, and clears away the files that are not
 /// fjall's. fjall refuses to open a database that contains such files.
 ///
-/// It also removes the keyspace that does not have `format`, which a conversion has emptied or has not finished.
+/// It also removes the keyspace that does not have `format`, which a conversion has replaced or has not finished.
 pub(super) fn clean(path: &Path, format: Format) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::scrub::Manifest;
 use crate::file_disk::write_atomically;
 
-/// A file in a generation that names the keyspace with all rows. It exists once a conversion has begun.
+/// A file in a generation that names the keyspace with all rows. Data format 1 has it only after an attempt to convert.
 const MARKER: &str = "keyspace-in-use";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use super::format::Format;
 use super::pieces::{self, Selection};
 use super::shared::Shared;
 use super::steps::{attempt, lacked_space, release};
@@ -27,10 +26,10 @@ pub(super) fn run(shared: &Shared) -> Result<(), BackendError> {
         if shared.progress.state().is_release_urgent() {
             release(shared)?;
         }
-        let is_postponed = lacked_space(merge_each(shared))?;
+        let is_postponed = lacked_space(merge(shared))?;
         shared.progress.change(|state| state.is_merge_postponed = is_postponed);
         quorate_system::heap::collect();
-        if is_postponed && shared.progress.state().unwanted.is_none() {
+        if is_postponed {
             tracing::warn!(retry_in = ?backoff, "postponed a merge of tables because the disk has no room for it");
         }
         let is_running = if is_postponed || shared.progress.state().is_flush_blocked {
@@ -74,15 +73,9 @@ fn wait_for_change(shared: &Shared, pause: Duration) -> Result<bool, BackendErro
     }))
 }
 
-/// Runs one step in the keyspace that has the rows, and one in the copy of a running conversion.
-fn merge_each(shared: &Shared) -> Result<(), BackendError> {
-    for format in Format::ALL {
-        let Some(rows) = shared.engine.keyspace(format) else { continue };
-        attempt(shared, rows, |rows| {
-            let is_copy = format == Format::Compressed && shared.progress.state().unwanted != Some(format);
-            let is_wanted = (is_copy || format == shared.engine.format()) && !shared.progress.state().is_defragmenting;
-            if is_wanted { shared.engine.merge_once(rows) } else { Ok(()) }
-        })?;
-    }
-    Ok(())
+/// Runs one step of the merge strategy, unless a defragmentation is running.
+fn merge(shared: &Shared) -> Result<(), BackendError> {
+    attempt(shared, shared.engine.rows(), |rows| {
+        if shared.progress.state().is_defragmenting { Ok(()) } else { shared.engine.merge_once(rows) }
+    })
 }

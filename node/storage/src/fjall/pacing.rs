@@ -15,7 +15,6 @@ use quorate_system::priority;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 
 use super::folder::TableFiles;
-use super::format::Format;
 use super::progress::{Progress, State};
 
 /// Tables are synced in pieces of this many bytes, so that a sync of the log waits for one piece and not a whole table.
@@ -72,7 +71,6 @@ impl Pacer {
 /// Creates the compaction filter of each merge.
 pub(super) struct Merges {
     pub(super) progress: Arc<Progress>,
-    pub(super) format: Format,
     pub(super) files: TableFiles,
 }
 
@@ -88,7 +86,7 @@ impl Factory for Merges {
         self.progress.change(|state| state.is_merging = true);
         let pacer = Pacer::new(&self.progress, self.files.clone());
         let spared_bytes = self.progress.free_bytes(&self.files).map_or(0, spared_bytes);
-        Box::new(Merge { pacer, format: self.format, spared_bytes })
+        Box::new(Merge { pacer, spared_bytes })
     }
 }
 
@@ -109,16 +107,14 @@ pub(super) fn resume_logging() {
 
 struct Merge {
     pacer: Pacer,
-    format: Format,
     spared_bytes: u64,
 }
 
 impl Merge {
-    /// Whether this merge rewrites tables that are waiting to be deleted, or has used up its disk space.
+    /// Whether this merge has used up its disk space.
     fn must_stop(&self) -> bool {
         let Pacer { progress, files, .. } = &self.pacer;
         progress.free_bytes(files).is_some_and(|free| free < self.spared_bytes)
-            || progress.state().unwanted == Some(self.format)
     }
 }
 

@@ -48,8 +48,6 @@ pub(super) struct State {
     pub(super) is_defragmenting: bool,
     /// Whether a [sweep](super::pieces) is choosing the rows of a piece.
     pub(super) is_surveying: bool,
-    /// The keyspace that a conversion is emptying, and which must not be merged.
-    pub(super) unwanted: Option<super::format::Format>,
     /// Whether the disk lacks the room for large write buffers and for slow merges.
     pub(super) is_disk_tight: bool,
     /// Whether the index is nearly full. Write buffers then have half their size, only one waits for its flush, and none stays

@@ -15,6 +15,7 @@ use quorate_core::rows::Rows;
 use quorate_member::backend::BackendError;
 use quorate_system::fd_limits;
 
+use super::Options;
 use super::damage::{failed, failed_at};
 use super::engine::Engine;
 use super::folder::{JOURNAL, TableFiles};
@@ -42,7 +43,8 @@ impl ReadOnlyRows {
         for name in [JOURNAL, "lock"] {
             File::create(mirror.path().join(name)).map_err(io)?;
         }
-        let engine = Engine::open_idle(mirror.path(), format, fd_limits::budget().tables).map_err(failed)?;
+        let engine =
+            Engine::open_idle(mirror.path(), format, Options::default(), fd_limits::budget().tables).map_err(failed)?;
         Ok(Self { engine, _mirror: mirror })
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use quorate_core::LogIndex;
-use quorate_core::rows::{Conversion, DiskUsage, RowWrite};
+use quorate_core::rows::{DiskUsage, RowWrite};
 use quorate_core::store::Tombstones;
 use quorate_member::space::margin_bytes;
 use quorate_system::fd_limits;
@@ -16,7 +16,6 @@ use quorate_system::memory::Memory;
 
 use super::buffer::Buffer;
 use super::cache::RowCache;
-use super::compress::Cursor;
 use super::damage::{self, failed};
 use super::deleted::DeletedRows;
 use super::engine::{Engine, LEVEL_0_TABLES};
@@ -72,12 +71,12 @@ pub(super) struct Shared {
     successor_usage: Mutex<Option<Arc<Mutex<DiskUsage>>>>,
     replaced_bytes: AtomicU64,
     /// Held during [`Shared::measure`], so that an older result cannot replace a newer one.
-    measurement: Mutex<[TableSizes; 2]>,
+    measurement: Mutex<TableSizes>,
     /// Held during a defragmentation.
     pub(super) defragmentation: Mutex<()>,
     /// Held during a merge, and during an ingestion. A thread that needs both takes them in this order.
     pub(super) merge: Mutex<()>,
-    pub(super) ingestion: Mutex<Cursor>,
+    pub(super) ingestion: Mutex<()>,
     /// Whether another generation has been opened since this one.
     pub(super) is_replaced: AtomicBool,
     pub(super) engine: Engine,
@@ -322,17 +321,11 @@ impl Shared {
     /// Updates the disk usage and the number of runs in level 0. Returns a number that grows when a manifest changes.
     pub(super) fn measure(&self) -> Result<u64, BackendError> {
         let mut sizes = self.measurement.lock().expect("no holder panics");
-        let (in_use, mut number, mut level_0_runs) = (self.engine.format(), 0, 0);
-        let (mut live_bytes, mut transient_bytes) = ([0; 2], other_generations_bytes(&self.folder.path));
-        for (format, sizes) in Format::ALL.into_iter().zip(&mut *sizes) {
-            let Some(keyspace) = self.engine.keyspace(format) else { continue };
-            let (manifest, files) = (scrub::Manifest::read(keyspace.path())?, TableFiles::of(keyspace.path()));
-            live_bytes[format as usize] = keyspace.disk_space();
-            self.replaced_bytes.fetch_add(sizes.update(&files, &manifest.tables().collect()), Ordering::Relaxed);
-            transient_bytes += if format == in_use { sizes.transient_bytes(&files) } else { files.total_bytes() };
-            (number, level_0_runs) = (number + manifest.number, level_0_runs.max(manifest.level_0_runs()));
-        }
-        let (table_bytes, saved_bytes) = (live_bytes[in_use as usize], sizes[in_use as usize].saved_bytes());
+        let rows = self.engine.rows();
+        let (manifest, files) = (scrub::Manifest::read(rows.path())?, TableFiles::of(rows.path()));
+        let table_bytes = rows.disk_space();
+        self.replaced_bytes.fetch_add(sizes.update(&files, &manifest.tables().collect()), Ordering::Relaxed);
+        let transient_bytes = sizes.transient_bytes(&files) + other_generations_bytes(&self.folder.path);
         let (free_bytes, disk) = (self.free_bytes(), Capacity::of(&self.folder.path));
         let (disk_bytes, inodes, free_inodes) =
             disk.map_or((u64::MAX, 0, 0), |it| (it.bytes, it.inodes, it.free_inodes));
@@ -340,10 +333,6 @@ impl Shared {
         let disk_bytes = self.progress.state().disk_bytes.unwrap_or(disk_bytes);
         let (margin_bytes, is_blocked) = (margin_bytes(disk_bytes), self.progress.state().is_blocked());
         let mut usage = self.usage.lock().expect("no holder panics");
-        let conversion = (in_use == Format::Plain).then(|| Conversion {
-            table_bytes: live_bytes[Format::Compressed as usize],
-            ..usage.conversion.unwrap_or_default()
-        });
         *usage = DiskUsage {
             free_bytes,
             margin_bytes,
@@ -352,17 +341,16 @@ impl Shared {
             is_blocked,
             table_bytes,
             transient_bytes,
-            saved_bytes,
-            conversion,
+            saved_bytes: sizes.saved_bytes(),
             ..*usage
         };
         drop(usage);
         let ample_bytes = self.buffer_bytes_max.saturating_mul(SPARE_BUFFERS).saturating_add(2 * table_bytes);
         self.progress.change(|state| {
-            state.set_level_0_runs(level_0_runs);
+            state.set_level_0_runs(manifest.level_0_runs());
             state.is_disk_tight = free_bytes.is_some_and(|free| free < ample_bytes);
         });
-        Ok(number)
+        Ok(manifest.number)
     }
 
     /// Returns the approximate size of the tables, excluding those that have been replaced.
@@ -374,21 +362,10 @@ impl Shared {
         *self.usage.lock().expect("no holder panics")
     }
 
-    /// Changes the reported state of the conversion, unless the tables are compressed.
-    pub(super) fn change_conversion(&self, change: impl FnOnce(&mut Conversion)) {
-        if let Some(conversion) = &mut self.usage.lock().expect("no holder panics").conversion {
-            change(conversion);
-        }
-    }
-
     /// Returns the size that the tables would have without compression. The work of a merge depends on it.
     pub(super) fn uncompressed_bytes(&self) -> u64 {
         let usage = self.usage();
         usage.table_bytes + usage.saved_bytes
-    }
-
-    pub(super) fn set_reclaiming(&self, is_reclaiming: bool) {
-        self.usage.lock().expect("no holder panics").is_reclaiming = is_reclaiming;
     }
 
     /// Whether the disk has room for `bytes` of tables, and for fjall's manifest.

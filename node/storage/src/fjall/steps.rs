@@ -1,4 +1,4 @@
-//! The steps that flushes, merges, sweeps and conversions share: adding tables, cleaning up after a full disk, and
+//! The steps that flushes, merges and sweeps share: adding tables, cleaning up after a full disk, and
 //! deleting replaced tables.
 
 use std::collections::BTreeSet;
@@ -23,24 +23,19 @@ const READERS_TIMEOUT: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Writes `frozen` to synced tables, which fjall adds to its manifest in one step. Returns `false`, without adding
-/// anything, if the generation is being closed. Rows from the key `end` on are left out.
+/// anything, if the generation is being closed.
 ///
 /// After an [out-of-space error](BackendError::is_out_of_space), the tables are unchanged. Any other error is fatal.
-pub(super) fn ingest(
-    shared: &Shared,
-    rows: &Keyspace,
-    frozen: &Frozen,
-    end: Option<&[u8]>,
-) -> Result<bool, BackendError> {
+pub(super) fn ingest(shared: &Shared, rows: &Keyspace, frozen: &Frozen) -> Result<bool, BackendError> {
     let (files, table) = (TableFiles::of(rows.path()), engine::next_table(rows));
     let mut pacer = Pacer::new(&shared.progress, files.clone());
     let mut ingestion = rows.start_ingestion().map_err(failed)?;
     let is_own_table = engine::next_table(rows) == table + 1;
     // Near the margin, a sweep must reach the deleted rows without first moving the tables that record their deletion.
     let is_low = !shared.has_room_for(2 * shared.usage().margin_bytes);
-    let avoids_sweep = end.is_none() && (is_low || shared.progress.state().is_surveying);
+    let avoids_sweep = is_low || shared.progress.state().is_surveying;
     let mut last_key = avoids_sweep.then(|| key_beyond_all(rows, table));
-    let written = each_row(frozen, end, |key, value| {
+    let written = each_row(frozen, |key, value| {
         last_key.take_if(|last| key >= last.as_slice());
         let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());
         match value {
@@ -64,14 +59,13 @@ pub(super) fn ingest(
     result
 }
 
-/// Visits the rows of `frozen` before the key `end` in order, while `visit` returns `true`. Returns whether it always did.
+/// Visits the rows of `frozen` in order, while `visit` returns `true`. Returns whether it always did.
 pub(super) fn each_row(
     frozen: &Frozen,
-    end: Option<&[u8]>,
     mut visit: impl FnMut(&[u8], Option<Blob>) -> fjall::Result<bool>,
 ) -> fjall::Result<bool> {
-    let tombstones = frozen.buffer.tombstone_rows(&[], end).map(Ok);
-    let flow = Merge::new(frozen.buffer.writes(&[], end)).over(tombstones, |key, value| match visit(key, value) {
+    let tombstones = frozen.buffer.tombstone_rows(&[], None).map(Ok);
+    let flow = Merge::new(frozen.buffer.writes(&[], None)).over(tombstones, |key, value| match visit(key, value) {
         Ok(true) => ControlFlow::Continue(()),
         result => ControlFlow::Break(result),
     })?;

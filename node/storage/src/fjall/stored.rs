@@ -30,9 +30,11 @@ impl Stored {
 
     /// Takes a snapshot of `engine`, which never waits for the disk. It holds a reference to `counter` while it is open.
     pub(super) fn of(engine: &Engine, flushes: u64, totals: Totals, counter: &Arc<()>) -> Self {
-        // The keyspace comes first, because an earlier snapshot could precede the last rows of a conversion.
-        let rows = engine.rows().clone();
-        Self { snapshot: Some((engine.database.snapshot(), rows, Arc::clone(counter))), flushes, totals }
+        Self {
+            snapshot: Some((engine.database.snapshot(), engine.rows().clone(), Arc::clone(counter))),
+            flushes,
+            totals,
+        }
     }
 
     pub(super) fn is_snapshot(&self) -> bool {

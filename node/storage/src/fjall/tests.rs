@@ -30,6 +30,14 @@ fn noise(state: &mut u64) -> Vec<u8> {
     (0..4096).map(|_| next()).collect()
 }
 
+/// Returns a value that cannot be compressed, and that has nothing in common with the value of another `seed`.
+fn incompressible(seed: u64, bytes: usize) -> Vec<u8> {
+    let (mut rng, mut value) = (Rng::new(seed), vec![0; bytes.next_multiple_of(8)]);
+    value.chunks_mut(8).for_each(|word| word.copy_from_slice(&rng.next_u64().to_le_bytes()));
+    value.truncate(bytes);
+    value
+}
+
 /// Small enough that some hundred rows make several levels.
 const SMALL: Options = Options { memtable_bytes: 4 << 10, cache_bytes: 64 << 10 };
 
@@ -93,7 +101,7 @@ fn commit(backend: &mut FjallBackend, model: &mut MemRows, writes: &[RowWrite]) 
 fn fill_levels(backend: &mut FjallBackend, model: &mut MemRows) {
     let mut rng = Rng::new(1);
     while levels(backend) < 3 {
-        let batch: Vec<_> = (0..8).map(|_| put(rng.below(1 << 20) * 2, vec![1; 1000])).collect();
+        let batch: Vec<_> = (0..8).map(|_| put(rng.below(1 << 20) * 2, incompressible(rng.next_u64(), 1000))).collect();
         commit(backend, model, &batch);
     }
 }
@@ -168,7 +176,7 @@ fn flushes_wait_for_a_merge_that_lags_far_behind() {
 fn closing_interrupts_a_defragmentation() {
     let folder = tempfile::tempdir().unwrap();
     let (mut first, mut model) = (backend(folder.path(), Options::default()), MemRows::default());
-    commit(&mut first, &mut model, &(0..50).map(|key| put(key, vec![1; 100_000])).collect::<Vec<_>>());
+    commit(&mut first, &mut model, &(0..50).map(|key| put(key, incompressible(key, 100_000))).collect::<Vec<_>>());
     hold_merges(&first, true);
     let job = std::thread::spawn(first.defragment().unwrap());
     eventually(|| first.handle.shared().progress.state().is_merging.then_some(()));
@@ -284,7 +292,7 @@ fn a_snapshot_keeps_no_memory_of_what_is_written_later() {
     let own = backend.handle.shared().latest().buffer.bytes();
     let mut runs = BTreeMap::new();
     for applied in 2..200 {
-        backend.commit(LogIndex(applied), &[put(applied, vec![2; 1000])]).unwrap();
+        backend.commit(LogIndex(applied), &[put(applied, incompressible(applied, 1000))]).unwrap();
         let view = backend.handle.shared().latest();
         runs.extend(view.buffer.runs().iter().map(|run| (Arc::as_ptr(run), Arc::downgrade(run))));
     }
@@ -328,7 +336,7 @@ fn merges_rest_less_as_level_0_fills() {
 }
 
 fn bytes_on_disk(folder: &Path) -> u64 {
-    let files = fs::read_dir(folder.join("1/keyspaces/1/tables")).unwrap();
+    let files = fs::read_dir(folder.join("1/keyspaces/2/tables")).unwrap();
     files.filter_map(|file| file.unwrap().metadata().ok()).map(|file| file.len()).sum()
 }
 
@@ -448,7 +456,8 @@ fn removed_rows_stay_removed_while_their_tombstones_move_down_the_levels() {
     for (number, removals) in removals.chunks(removals.len() / 100).enumerate() {
         commit(&mut first, &mut model, removals);
         // New rows push the tombstones down.
-        let batch: Vec<_> = (0..8).map(|_| put(rng.below(1 << 20) * 2 + 1, vec![2; 1000])).collect();
+        let batch: Vec<_> =
+            (0..8).map(|_| put(rng.below(1 << 20) * 2 + 1, incompressible(rng.next_u64(), 1000))).collect();
         commit(&mut first, &mut model, &batch);
         if number % 20 == 0 {
             assert!(rows(&first.snapshot()) == rows(&model), "after {number} batches");

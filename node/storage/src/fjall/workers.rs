@@ -15,7 +15,7 @@ use super::shrink::Shrinker;
 use super::sizes::Estimate;
 use super::steps::{each_row, ingest, release};
 use super::view::Frozen;
-use super::{BackendError, compress, defragment, deleted, merger};
+use super::{BackendError, defragment, deleted, merger};
 
 /// The interval of the upkeep while the tables are changing, and while they are not.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
@@ -39,7 +39,6 @@ impl Workers {
             ("quorate-flush", flush as fn(&Shared) -> _),
             ("quorate-upkeep", upkeep),
             ("quorate-merge", merger::run),
-            ("quorate-convert", compress::run),
             ("quorate-sample", deleted::sample_tables),
         ] {
             let shared = Arc::clone(shared);
@@ -98,17 +97,16 @@ fn ingest_when_it_fits(shared: &Shared, frozen: &Frozen) -> Result<bool, Backend
             estimate.add(key, value.as_deref().unwrap_or_default());
             Ok(true)
         };
-        each_row(frozen, None, add).map_err(failed)?;
+        each_row(frozen, add).map_err(failed)?;
         bytes = bytes.min(estimate.bytes());
     }
     loop {
         if shared.has_room_for(bytes) {
-            let mut cursor = shared.ingestion.lock().expect("no holder panics");
+            let _only = shared.ingestion.lock().expect("no holder panics");
             if shared.progress.state().is_stopped() {
                 return Ok(false);
             }
-            match ingest(shared, shared.engine.rows(), frozen, None) {
-                Ok(true) => return cursor.update_copy(shared, frozen),
+            match ingest(shared, shared.engine.rows(), frozen) {
                 Err(error) if error.is_out_of_space() => pause = SPACE_INTERVAL_MAX.min(2 * pause),
                 result => return result,
             }

@@ -63,11 +63,8 @@ const SMALL_WRITE_BYTES: u64 = (64 << 10) + 128;
 
 impl Process {
     /// Passes a measurement of the disk to the driver.
-    pub(crate) fn measure_disk(&mut self, now: Instant) {
-        let has_turn = self.replica().has_turn(now);
-        let gate = self.gate();
-        self.space.monitor.follow(gate);
-        let disk = self.space.monitor.measure(&self.published.rows, &self.published.view, has_turn);
+    pub(crate) fn measure_disk(&mut self) {
+        let disk = self.space.monitor.measure(&self.published.rows, &self.published.view);
         self.report_disk(Measurement { small_write_bytes: SMALL_WRITE_BYTES, ..disk });
     }
 

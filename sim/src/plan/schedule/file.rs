@@ -21,7 +21,8 @@ const LINE_BYTES_MAX: usize = 16 << 20;
 pub(super) const SPAN_MAX: Nanos = 86_400 * SECOND;
 
 /// Faults and settings of saved schedules that concern code which no longer exists. Their lines have no effect.
-const RETIRED: &[&str] = &["stall-copy"];
+const RETIRED: &[&str] =
+    &["stall-copy", "threshold.SmallTableBytes", "threshold.ConversionRestChecks", "threshold.ConversionStalledChecks"];
 
 /// Names that older files use, each with its current name.
 const FORMER_NAMES: [(&str, &str); 15] = [

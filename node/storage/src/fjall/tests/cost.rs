@@ -14,7 +14,7 @@ fn buffers_and_cached_rows_are_released_after_a_burst() {
         now = now.max(Instant::now()) + Duration::from_secs(seconds);
         shrinker.run_if_due(&shared, now);
     };
-    commit(&mut backend, &mut model, &(0..200).map(|key| put(key, vec![1; 20_000])).collect::<Vec<_>>());
+    commit(&mut backend, &mut model, &(0..200).map(|key| put(key, incompressible(key, 20_000))).collect::<Vec<_>>());
     let is_resident = |key: u64| backend.snapshot().get_resident(&key.to_be_bytes()).is_some();
     pass(1);
     assert!(is_resident(0));

@@ -15,7 +15,7 @@ const APPLIED: u64 = 0;
 fn batch(index: u64) -> Vec<RowWrite> {
     let mut rng = Rng::new(index);
     let write = |_| {
-        let row = put(1 + rng.below(2000), index.to_be_bytes().repeat(125));
+        let row = put(1 + rng.below(2000), incompressible(rng.next_u64(), 1000));
         if rng.chance(1, 4) { RowWrite { value: None, ..row } } else { row }
     };
     (0..12).map(write).chain([put(APPLIED, index.to_be_bytes().to_vec())]).collect()
@@ -30,7 +30,7 @@ fn open(folder: &Path, options: Options) -> FjallBackend {
 
 /// Removes, truncates or overwrites the files that the current manifest does not refer to, as a power cut may.
 fn tear_unsynced_files(folder: &Path, rng: &mut Rng) {
-    let [_, keyspace] = Format::Plain.keyspaces(&folder.join("1"));
+    let [_, keyspace] = Format::Compressed.keyspaces(&folder.join("1"));
     let files = TableFiles::of(&keyspace);
     let manifest = Manifest::read(&keyspace).unwrap();
     let unlisted = files.list().into_iter().filter(|id| manifest.tables().all(|listed| listed != *id));

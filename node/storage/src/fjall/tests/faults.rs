@@ -39,7 +39,7 @@ fn a_flush_that_has_failed_fails_the_next_commit() {
     let folder = tempfile::tempdir().unwrap();
     let mut backends = FjallBackends::new(folder.path(), Options::default()).unwrap();
     let mut backend = backends.open(Generation(1), &|_| LogIndex(0)).unwrap();
-    fs::remove_dir_all(folder.path().join("1/keyspaces/1/tables")).unwrap();
+    fs::remove_dir_all(folder.path().join("1/keyspaces/2/tables")).unwrap();
     write_out(&mut backend, 1, &mut 1).unwrap_err();
     backend.commit(LogIndex(2), &[RowWrite { key: Blob::from("a"), value: None }]).unwrap_err();
 }
@@ -52,7 +52,7 @@ fn a_start_frees_what_an_interrupted_merge_left_and_nothing_else() {
     let mut filling = backends.fill(Generation(1)).unwrap();
     filling.row(b"a", &vec![7; BYTES as usize]).unwrap();
     filling.finish().unwrap();
-    let path = folder.path().join("1/keyspaces/1/tables/99");
+    let path = folder.path().join("1/keyspaces/2/tables/99");
     let left = File::create(&path).unwrap();
     left.set_len(BYTES).unwrap();
 
@@ -79,7 +79,7 @@ fn a_damaged_manifest_is_noticed_before_anything_is_deleted() {
     let path = folder.path().join(number.to_string());
     let files = |folder: &Path| fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect::<Vec<_>>();
     let mut rotten = 0;
-    for keyspace in Format::Plain.keyspaces(&path) {
+    for keyspace in Format::Compressed.keyspaces(&path) {
         let tables = || files(&keyspace.join("tables"));
         let before = tables();
         let manifest = format!("v{}", Manifest::read(&keyspace).unwrap().number);
@@ -105,7 +105,7 @@ fn a_damaged_manifest_is_noticed_before_anything_is_deleted() {
     assert!(rotten > 100);
     let backend = backends.open(number, &|_| LogIndex(3)).unwrap();
     assert!(backend.snapshot().get(&[7]).is_some());
-    let current = path.join("keyspaces/1/current");
+    let current = path.join("keyspaces/2/current");
     fs::write(&current, "rot").unwrap();
     let damage = backend.verify()().unwrap_err().to_string();
     assert!(damage.contains("current does not match its checksum"), "{damage}");
@@ -173,7 +173,7 @@ fn a_scrub_finds_damage_in_every_byte_of_a_table() {
 fn a_scrub_finds_damaged_short_and_missing_tables_in_every_level() {
     let folder = tempfile::tempdir().unwrap();
     let generation = folder.path().join("1");
-    let [_, keyspace] = Format::Plain.keyspaces(&generation);
+    let [_, keyspace] = Format::Compressed.keyspaces(&generation);
     // A merge may empty a level just before the backend closes.
     let tables = eventually(|| {
         let mut backend = backend(folder.path(), SMALL);
@@ -208,7 +208,7 @@ fn stray_files_are_not_damage() {
     first.commit(LogIndex(1), &[put(1, vec![1])]).unwrap();
     flush(&mut first, 1);
     drop(first);
-    for place in ["", "1", "1/keyspaces", "1/keyspaces/0/tables", "1/keyspaces/1", "1/keyspaces/1/tables"] {
+    for place in ["", "1", "1/keyspaces", "1/keyspaces/0/tables", "1/keyspaces/2", "1/keyspaces/2/tables"] {
         let place = folder.path().join(place);
         for name in [".nfs000000000012345600000001", "1.bak", "00", "copy.JNL"] {
             fs::write(place.join(name), "stray").unwrap();

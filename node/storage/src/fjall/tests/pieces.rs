@@ -25,13 +25,13 @@ fn a_sweep_changes_no_row_wherever_it_stops() {
     for seed in 0..4 {
         let folder = tempfile::tempdir().unwrap();
         let (mut live, mut model, mut rng) = (backend(folder.path(), SMALL), MemRows::default(), Rng::new(seed));
-        for round in 0..12 {
+        for round in 0..12_u64 {
             for _ in 0..4 {
                 // Some keys are beyond the usual end of a piece.
                 let (first, width) = (rng.below(60) + seed % 2 * (u64::MAX - 200), 1 + rng.below(60));
-                let write = |at| {
+                let write = |at: u64| {
                     let key = first + rng.below(width);
-                    if rng.chance(1, 2) { delete(key) } else { put(key, [round, at].repeat(200)) }
+                    if rng.chance(1, 2) { delete(key) } else { put(key, incompressible(round * 12 + at, 400)) }
                 };
                 commit_and_flush(&mut live, &mut model, &Vec::from_iter((0..12).map(write)));
             }
@@ -101,7 +101,7 @@ fn small_tables_are_combined_while_no_merge_fits() {
     let (mut backend, mut model) = (backend(folder.path(), OPTIONS), MemRows::default());
     set_disk_bytes(&backend, 7 * MIB);
     for batch in 1..100 {
-        let value = vec![1; if batch < 14 { 350_000 } else { 10 }];
+        let value = incompressible(batch, if batch < 14 { 350_000 } else { 10 });
         commit_and_flush(&mut backend, &mut model, &[put(0, vec![1]), put(batch, value)]);
     }
     eventually(|| (manifest(&backend).level_0_runs() < 90).then_some(()));
@@ -115,9 +115,10 @@ fn tombstones_that_exceed_the_free_space_make_their_own_room() {
     let (mut backend, mut model, mut state) = (backend(folder.path(), OPTIONS), MemRows::default(), 1);
     set_disk_bytes(&backend, 32 * MIB);
     let keys = Vec::from_iter((0..4000).map(|_| Blob::copy(&noise(&mut state)[..1000])));
-    for (value, batch) in [(Some(Blob::from(vec![1; 6000])), 70), (None, 300)] {
+    for (value_bytes, batch) in [(Some(6000), 70), (None, 300)] {
         for keys in keys.chunks(batch) {
-            let writes = Vec::from_iter(keys.iter().map(|key| RowWrite { key: key.clone(), value: value.clone() }));
+            let value = |key: &Blob| value_bytes.map(|bytes| incompressible(buffer::hash(key), bytes).into());
+            let writes = Vec::from_iter(keys.iter().map(|key| RowWrite { key: key.clone(), value: value(key) }));
             // An applier keeps its published state during a commit.
             let _published = backend.snapshot();
             commit(&mut backend, &mut model, &writes);

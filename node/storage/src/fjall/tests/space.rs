@@ -186,7 +186,11 @@ fn a_merge_waits_for_disk_space_while_flushes_continue() {
     progress.change(|state| state.disk_bytes = Some(12 << 20));
     let threshold = usize::from(engine::LEVEL_0_TABLES);
     for applied in (1..).take(threshold + 4) {
-        commit(&mut backend, &mut model, &[put(0, vec![1]), put(applied, vec![2; 500_000]), put(99, vec![1])]);
+        commit(
+            &mut backend,
+            &mut model,
+            &[put(0, vec![1]), put(applied, incompressible(applied, 500_000)), put(99, vec![1])],
+        );
         flush(&mut backend, applied);
     }
     eventually(|| progress.state().is_merge_postponed.then_some(()));

@@ -22,7 +22,7 @@ const LAST_BATCH: u64 = DELETING_BATCH + 20;
 /// Returns the batch at `index`. The last batches overwrite and delete rows while those are being copied.
 fn batch(seed: u64, index: u64) -> Vec<RowWrite> {
     let mut rng = Rng::new(seed).split(index);
-    let value = |key: u64, bytes: usize| (index * KEYS + key).to_be_bytes().repeat(bytes / 8);
+    let value = |key: u64, bytes: usize| incompressible(index * KEYS + key, bytes);
     let mut writes = match index {
         ..=FILLING_BATCHES => {
             let keys = (1..=KEYS).filter(|key| key % FILLING_BATCHES == index - 1);
