@@ -96,13 +96,7 @@ impl Prepared {
     ///
     /// # Panics
     /// If the system cannot start a thread or a runtime.
-    pub(crate) fn start(
-        self,
-        id: NodeId,
-        clusters: [ClusterId; 2],
-        member: Member<FjallSnapshot>,
-        metrics: &Metrics,
-    ) -> Archiving {
+    pub(crate) fn start(self, id: NodeId, clusters: [ClusterId; 2], member: Member, metrics: &Metrics) -> Archiving {
         let Options { location, access, config } = &self.options;
         let metrics = ArchiveMetrics::register(metrics, location, config, &access.recipients);
         let (mut clusters, recipients) = (clusters.to_vec(), access.recipients.keys().to_vec());
@@ -126,7 +120,7 @@ impl Prepared {
     async fn run(
         self,
         mut archiver: Archiver,
-        member: Member<FjallSnapshot>,
+        member: Member,
         mut monitor: Monitor,
         stage: &mut watch::Receiver<Stage>,
     ) {

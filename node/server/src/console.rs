@@ -19,7 +19,6 @@ use axum::middleware::map_response;
 use axum::response::Response;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
-use quorate_core::rows::Rows;
 use quorate_doctor::archive::Policy;
 use quorate_member::status::Status;
 use tokio::net::TcpListener;
@@ -65,11 +64,7 @@ impl Site {
 }
 
 /// Adds the console to the routes of a member's client port. (`--enable-console`)
-pub(crate) fn member_routes<S: Rows + Send + Sync + 'static>(
-    routes: Routes,
-    server: &Arc<Server<S>>,
-    client_urls: ClientUrls,
-) -> Routes {
+pub(crate) fn member_routes(routes: Routes, server: &Arc<Server>, client_urls: ClientUrls) -> Routes {
     let resources = server.resources.clone();
     let reader = Arc::clone(server);
     let policy = Box::new(move |caller| {

@@ -37,11 +37,11 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use prometheus::IntGauge;
-use quorate_core::rows::Rows;
 use quorate_member::applier::Published;
 use quorate_member::rpc::Rpc;
 use quorate_member::service::{MemberStatus, ServerState, Settings};
 use quorate_member::status::{Code, Status};
+use quorate_storage::fjall::FjallSnapshot;
 use tonic::codec::{Codec, CompressionEncoding};
 use tonic::server::{Grpc, NamedService};
 use tower_service::Service;
@@ -71,9 +71,9 @@ use crate::telemetry::metrics::Metrics;
 use crate::telemetry::spans::Spans;
 
 /// The state shared by all request handlers.
-pub struct Server<S> {
+pub struct Server {
     /// The running member.
-    pub member: Member<S>,
+    pub member: Member,
     /// Settings that are fixed at startup.
     pub settings: Settings,
     /// The member's Prometheus metrics.
@@ -120,13 +120,13 @@ impl Obstacles {
 }
 
 /// A consistent view of the member's state at one point in time.
-pub struct StateSnapshot<'a, S> {
+pub struct StateSnapshot<'a> {
     settings: &'a Settings,
     status: MemberStatus,
-    published: Arc<Published<S>>,
+    published: Arc<Published<FjallSnapshot>>,
 }
 
-impl<S: Rows> StateSnapshot<'_, S> {
+impl StateSnapshot<'_> {
     /// Returns the state that handlers use to validate requests and build replies.
     #[must_use]
     pub fn state(&self) -> ServerState<'_> {
@@ -144,7 +144,7 @@ pub(crate) fn messages<C: Codec>(codec: C, bytes_max: usize, headers: &HeaderMap
 }
 
 /// Returns a router for all gRPC methods.
-pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router {
+pub fn router(server: Arc<Server>) -> Router {
     let others = stream_metrics::measured(admission::admitted(other_routes(&server), &server), &server.metrics);
     let reflection = metering::charge_replies(reflection::routes(Router::new()), &server.resources);
     let others = metering::charge_requests(others.merge(reflection), &server.resources, server.message_bytes_max());
@@ -156,7 +156,7 @@ pub fn router<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Router
 }
 
 /// Returns the routes of the streaming methods and of the lock, election, traffic, archive and health services.
-fn other_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
+fn other_routes(server: &Arc<Server>) -> Router {
     let mut router = concurrency::routes(Router::new(), server);
     router = traffic::routes(router, server);
     router = archive::routes(router, server);
@@ -178,10 +178,10 @@ where
     methods.fold(router, |router, rpc| router.route_service(rpc.path(), service.clone()))
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Returns the most recently published state of the member.
     #[must_use]
-    pub fn snapshot(&self) -> StateSnapshot<'_, S> {
+    pub fn snapshot(&self) -> StateSnapshot<'_> {
         StateSnapshot { settings: &self.settings, status: self.member.status(), published: self.member.published() }
     }
 

@@ -17,7 +17,6 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
-use quorate_core::rows::Rows;
 use quorate_etcd::peer::http::{version_while_following, version_without_etcd};
 use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -50,13 +49,13 @@ pub struct HttpOptions {
 /// Returns the routes of a client port that serves both gRPC and plain HTTP.
 ///
 /// gRPC is served over HTTP/2 only.
-pub(crate) fn with_grpc<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, plain: Router) -> Routes {
+pub(crate) fn with_grpc(server: &Arc<Server>, plain: Router) -> Routes {
     let http2 = grpc::router(Arc::clone(server)).merge(plain.clone().layer(from_fn(serve_like_go)));
     Routes { http2, http1: without_grpc(plain) }
 }
 
 /// Returns only the gRPC routes, for use when plain HTTP has separate listeners.
-pub fn grpc_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Routes {
+pub fn grpc_routes(server: &Arc<Server>) -> Routes {
     let it = Arc::clone(server);
     // `quoratectl doctor` knows only this port, and cannot ask a member that is out of service over gRPC.
     let explain = move |request: Request| async move {
@@ -81,7 +80,7 @@ async fn serve_like_go(request: Request, next: Next) -> Response {
 }
 
 /// Returns the plain HTTP routes. Serve them through [`with_grpc`] or [`without_grpc`].
-pub(crate) fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, options: &HttpOptions) -> Router {
+pub(crate) fn plain_routes(server: &Arc<Server>, options: &HttpOptions) -> Router {
     let it = Arc::clone(server);
     let mut router = metrics_router(server).route("/version", get(move || version_for_clients(it)));
     let it = Arc::clone(server);
@@ -105,11 +104,7 @@ pub(crate) fn plain_routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<
 
 /// Rejects clients whose certificate names a user, because the JSON gateway would ignore that name. The message is
 /// etcd's.
-async fn refuse_certificates<S: Rows + Send + Sync + 'static>(
-    State(server): State<Arc<Server<S>>>,
-    request: Request,
-    next: Next,
-) -> Response {
+async fn refuse_certificates(State(server): State<Arc<Server>>, request: Request, next: Next) -> Response {
     let is_named = request.extensions().get::<CommonName>().is_some();
     if is_named && server.snapshot().state().view.auth().is_enabled() {
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
@@ -119,7 +114,7 @@ async fn refuse_certificates<S: Rows + Send + Sync + 'static>(
 }
 
 /// Returns the metrics and health routes. (etcd: `--listen-metrics-urls`)
-pub fn metrics_router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
+pub fn metrics_router(server: &Arc<Server>) -> Router {
     let it = Arc::clone(server);
     let page = move |headers: HeaderMap| async move {
         let certificates = it.metrics.certificates.render().await;
@@ -160,7 +155,7 @@ pub async fn version() -> Response {
 }
 
 /// Serves `/version` on the client port. It has etcd's versions while the member follows etcd.
-async fn version_for_clients<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) -> Response {
+async fn version_for_clients(server: Arc<Server>) -> Response {
     let follows_etcd = server.migration.follows_etcd();
     if let Err(error) = server.wait_for_admission(|gate| gate.admit_version(follows_etcd)).await {
         // The failure of the body closes the connection, or resets the stream of HTTP/2.

@@ -14,7 +14,7 @@ use quorate_core::request::Member as MemberInfo;
 use quorate_etcd::adapter;
 use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::archive::FirstStart;
-use quorate_member::backend::{Backend, BackendError};
+use quorate_member::backend::BackendError;
 use quorate_member::boot::{BootError, Started};
 use quorate_member::lifecycle::Phase;
 use quorate_member::peer::inquiry;
@@ -25,7 +25,6 @@ use quorate_member::url::Url;
 use quorate_member::wire::Responder;
 use quorate_storage::conversion::ConversionError;
 use quorate_storage::datadir::{DataDir, DataDirError};
-use quorate_storage::fjall::FjallBackend;
 use quorate_system::service_manager;
 use quorate_tls::{Connector, TlsError};
 use tokio::sync::{broadcast, mpsc};
@@ -73,9 +72,6 @@ use observer::Reporter;
 use open::{Opened, Recovered};
 use ports::Ports;
 use recover::Others;
-
-/// The type through which the server reads stored rows.
-type Rows = <FjallBackend as Backend>::Snapshot;
 
 /// Why a member could not start.
 #[derive(Debug, thiserror::Error)]
@@ -136,7 +132,7 @@ pub(crate) type Launching<'a> = Pin<Box<dyn Future<Output = Result<Running, Laun
 /// A running member with its listeners and background tasks. Dropping it stops the member without a handover, and blocks
 /// until its pending writes have finished. Prefer [`Running::stop`].
 pub struct Running {
-    member: Member<Rows>,
+    member: Member,
     /// The client listeners. Each exits once its connections are drained.
     client_servers: JoinSet<()>,
     /// The listeners for peers and metrics, and other tasks that run until the member has stopped.
@@ -330,7 +326,7 @@ fn peer_trust(config: &MemberConfig) -> peer::Trust {
 fn spawn_background_tasks(
     config: &MemberConfig,
     sizing: Sizing,
-    server: &Arc<Server<Rows>>,
+    server: &Arc<Server>,
     directory: &Arc<Directory>,
     disks: disk_space::Disks,
 ) -> Vec<tokio::task::AbortHandle> {
@@ -354,7 +350,7 @@ fn spawn_background_tasks(
 /// Returns the routes of the peer ports. While the member follows etcd, also adds the transport to etcd to `servers`.
 fn route_peers(
     config: &MemberConfig,
-    server: &Arc<Server<Rows>>,
+    server: &Arc<Server>,
     directory: &Arc<Directory>,
     stage: Stage,
     etcd_outputs: Option<EtcdOutputs>,
@@ -482,7 +478,7 @@ impl Drop for Running {
 }
 
 /// Notifies `member` whenever a stream to a peer opens, so that it resends requests dropped while there was no stream.
-async fn report_opened_streams(opened: broadcast::Receiver<NodeId>, member: Member<Rows>) {
+async fn report_opened_streams(opened: broadcast::Receiver<NodeId>, member: Member) {
     let mut opened = BroadcastStream::new(opened);
     while let Some(peer) = opened.next().await {
         peer.into_iter().for_each(|peer| member.stream_opened(peer));
@@ -490,7 +486,7 @@ async fn report_opened_streams(opened: broadcast::Receiver<NodeId>, member: Memb
 }
 
 /// Defragments if that would free at least `threshold` bytes. (etcd: `--bootstrap-defrag-threshold-megabytes`)
-async fn defragment(server: Arc<Server<Rows>>, threshold: u64) {
+async fn defragment(server: Arc<Server>, threshold: u64) {
     let (bytes, bytes_in_use) = {
         let snapshot = server.snapshot();
         let state = snapshot.state();
@@ -511,7 +507,7 @@ async fn defragment(server: Arc<Server<Rows>>, threshold: u64) {
 
 /// Verifies the applied state on disk every `interval`, and reports damage to the member if a second pass confirms it.
 /// The member then asks to be excluded, or raises the CORRUPT alarm if no other member can rebuild it.
-async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
+async fn scrub(server: Arc<Server>, interval: Duration) {
     let mut schedule = Scrub::new(interval);
     loop {
         tokio::time::sleep(schedule.pause()).await;
@@ -532,7 +528,7 @@ async fn scrub(server: Arc<Server<Rows>>, interval: Duration) {
 
 /// Verifies the applied state once, and warns while that is overdue. It keeps waiting, because each new attempt would
 /// leave another thread stuck on a hung disk.
-async fn verify(server: &Server<Rows>) -> Result<(), BackendError> {
+async fn verify(server: &Server) -> Result<(), BackendError> {
     let mut verified = std::pin::pin!(server.member.verify());
     loop {
         match server.member.disk_timeout().wait("the verification", &mut verified).await {

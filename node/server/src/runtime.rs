@@ -30,11 +30,12 @@ use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::replica::{self, Replica};
+use quorate_core::rows::Rows as _;
 use quorate_core::store::Members;
 use quorate_core::{Instant, NodeId, RequestId, Revision, StreamId, raft, watch};
 use quorate_etcd::adapter;
 use quorate_member::applier::{self, Applier, HistoryRead, Published};
-use quorate_member::backend::{Backend, BackendError, Backends};
+use quorate_member::backend::BackendError;
 use quorate_member::disk::Disk;
 use quorate_member::driver::io::Event;
 use quorate_member::driver::{Driver, Frame};
@@ -42,6 +43,7 @@ use quorate_member::lifecycle::{Gate, Phase};
 use quorate_member::quorum_info::QuorumInfo;
 use quorate_member::service::MemberStatus;
 use quorate_member::wal::Wal;
+use quorate_storage::fjall::{FjallBackends, FjallSnapshot};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::listener::{after_neighbours, has_neighbours};
@@ -106,14 +108,14 @@ pub trait Observer: Send + Sync + 'static {
     fn fatal(&self, reason: &str) -> !;
 }
 
-/// The components that a [`Member`] starts with.
-pub struct Parts<D, B: Backends, P, O> {
+/// The components that [`Member::start`] needs.
+pub struct Parts<D, P, O> {
     /// The recovered consensus state.
     pub replica: Replica,
     /// The open write-ahead log.
     pub wal: Wal<D>,
     /// The open applied state.
-    pub applier: Applier<B>,
+    pub applier: Applier<FjallBackends>,
     /// The transport to the other members.
     pub peers: P,
     /// The receiver of the member's events.
@@ -123,21 +125,16 @@ pub struct Parts<D, B: Backends, P, O> {
 }
 
 /// A handle to a running member, used by client handlers and peer streams. It is cheap to clone.
-pub struct Member<S> {
-    shared: Arc<Shared<S>>,
+#[derive(Clone)]
+pub struct Member {
+    shared: Arc<Shared>,
 }
 
-impl<S> Clone for Member<S> {
-    fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared) }
-    }
-}
-
-struct Shared<S> {
+struct Shared {
     driver: Combiner<DriverWorker>,
     log: WorkerThread<LogItem>,
     applier: WorkerThread<applier::Input>,
-    read_side: Arc<ReadSide<S>>,
+    read_side: Arc<ReadSide>,
     epoch: std::time::Instant,
     status: tokio::sync::watch::Receiver<raft::Status>,
     /// Whether the state has diverged or is lost. If so, it must not be read.
@@ -164,8 +161,8 @@ pub(crate) const TAKEN_BYTES_MIN: u64 = 256 << 10;
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// A client's watch stream. Dropping it closes the stream.
-pub struct WatchStream<S: Send + Sync + 'static> {
-    member: Member<S>,
+pub struct WatchStream {
+    member: Member,
     /// The stream's ID in the watch hub.
     pub id: StreamId,
     responses: mpsc::UnboundedReceiver<watch::Response>,
@@ -173,19 +170,18 @@ pub struct WatchStream<S: Send + Sync + 'static> {
     taken: u64,
 }
 
-impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
-    /// Starts the threads of a member that may follow etcd.
+impl Member {
+    /// Starts the threads of a member, which may follow etcd.
     ///
     /// # Panics
     /// If the system cannot start a thread.
-    pub(crate) fn start<D, B, P, O>(
-        parts: Parts<D, B, P, O>,
+    pub(crate) fn start<D, P, O>(
+        parts: Parts<D, P, O>,
         following: Option<Following>,
-        resize: apply_worker::Resize<B>,
+        resize: apply_worker::Resize,
     ) -> Self
     where
         D: Disk + Send + 'static,
-        B: Backends<Backend: Backend<Snapshot = S> + Send, Filling: Send> + Send + 'static,
         P: Peers,
         O: Observer,
     {
@@ -338,7 +334,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
 
     /// Returns the latest state published to readers.
     #[must_use]
-    pub fn published(&self) -> Arc<Published<S>> {
+    pub fn published(&self) -> Arc<Published<FjallSnapshot>> {
         Arc::clone(&self.shared.read_side.published.read().expect("no holder panics"))
     }
 
@@ -497,7 +493,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     }
 
     /// Returns a stream that has an item after each published change of users or roles, from now on.
-    pub(crate) fn auth_changes(&self) -> impl futures_util::Stream<Item = ()> + use<S> {
+    pub(crate) fn auth_changes(&self) -> impl futures_util::Stream<Item = ()> + use<> {
         let changes = self.shared.read_side.auth.subscribe();
         futures_util::stream::unfold(changes, |mut changes| async { changes.changed().await.ok().zip(Some(changes)) })
     }
@@ -525,7 +521,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
 
     /// Opens a watch stream.
     #[must_use]
-    pub fn watch(&self) -> WatchStream<S> {
+    pub fn watch(&self) -> WatchStream {
         let id = StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed));
         let (sender, responses) = mpsc::unbounded_channel();
         self.shared.read_side.streams.lock().expect("no holder panics").insert(id, sender);
@@ -599,7 +595,7 @@ impl<S: quorate_core::rows::Rows + Send + Sync + 'static> Member<S> {
     }
 }
 
-impl<S: Send + Sync + 'static> WatchStream<S> {
+impl WatchStream {
     /// Sends an input for this stream to the watch hub.
     pub fn send(&self, input: watch::Input) {
         self.member.shared.applier.send(applier::Input::Watch(input));
@@ -631,7 +627,7 @@ impl<S: Send + Sync + 'static> WatchStream<S> {
     }
 }
 
-impl<S: Send + Sync + 'static> Drop for WatchStream<S> {
+impl Drop for WatchStream {
     fn drop(&mut self) {
         self.member.shared.read_side.streams.lock().expect("no holder panics").remove(&self.id);
         self.send(watch::Input::Close(self.id));
@@ -639,7 +635,7 @@ impl<S: Send + Sync + 'static> Drop for WatchStream<S> {
 }
 
 /// Waking runs the driver's turn for the queued requests.
-impl<S> std::task::Wake for Shared<S> {
+impl std::task::Wake for Shared {
     fn wake(self: Arc<Self>) {
         self.driver.flush();
     }
@@ -665,7 +661,7 @@ fn deadline(epoch: std::time::Instant, at: Instant) -> Option<std::time::Instant
     (at != Instant::FAR).then(|| epoch + Duration::from_nanos(at.0))
 }
 
-fn run_history<S: quorate_core::rows::Rows>(shared: &Shared<S>, history: &Queue<HistoryRead<S>>) {
+fn run_history(shared: &Shared, history: &Queue<HistoryRead<FjallSnapshot>>) {
     let mut reads = Vec::new();
     while history.receive(&mut reads, None) {
         for read in reads.drain(..) {

@@ -17,7 +17,6 @@ use axum::http::{HeaderName, header};
 use axum::response::Response;
 use axum::routing::any;
 use quorate_core::replica;
-use quorate_core::rows::Rows;
 use quorate_member::budget::Cost;
 use quorate_member::status::Status;
 use quorate_member::v2::io::{Event, Step};
@@ -34,26 +33,26 @@ use crate::peer::Directory;
 use crate::telemetry::metrics::refusals::Limit;
 
 /// The state of the v2 API that belongs to this process.
-pub(crate) struct V2<S> {
-    server: Arc<Server<S>>,
+pub(crate) struct V2 {
+    server: Arc<Server>,
     watches: Watches,
     statistics: Statistics,
 }
 
-impl<S> V2<S> {
+impl V2 {
     /// `name` is the member's name.
-    pub(crate) fn new(server: &Arc<Server<S>>, name: &str, directory: &Arc<Directory>) -> Self {
+    pub(crate) fn new(server: &Arc<Server>, name: &str, directory: &Arc<Directory>) -> Self {
         Self { server: Arc::clone(server), watches: Watches::new(), statistics: Statistics::new(name, directory) }
     }
 }
 
 /// Returns the routes under `/v2`.
-pub(crate) fn routes<S: Rows + Send + Sync + 'static>(api: &Arc<V2<S>>) -> Router {
+pub(crate) fn routes(api: &Arc<V2>) -> Router {
     let routes = Router::new().route("/v2/{*path}", any(serve)).with_state(Arc::clone(api));
     crate::grpc::metering::charge_replies(routes, &api.server.resources)
 }
 
-async fn serve<S: Rows + Send + Sync + 'static>(State(api): State<Arc<V2<S>>>, request: Request) -> Response {
+async fn serve(State(api): State<Arc<V2>>, request: Request) -> Response {
     if let Some(redirect) = fallback::redirect(request.method(), request.uri()) {
         return redirect;
     }
@@ -75,11 +74,7 @@ async fn serve<S: Rows + Send + Sync + 'static>(State(api): State<Arc<V2<S>>>, r
 }
 
 /// Reads `request`, and returns its reply and the meter for the body.
-async fn answer<S: Rows + Send + Sync + 'static>(
-    api: &V2<S>,
-    caller: &Caller,
-    request: Request,
-) -> Result<(Reply, Meter), Status> {
+async fn answer(api: &V2, caller: &Caller, request: Request) -> Result<(Reply, Meter), Status> {
     let server = &api.server;
     let ((parts, body), limits) = (request.into_parts(), server.settings.limits);
     let (body, _charge) = server.resources.read_body(body, &parts.extensions, v2::body_bytes_max(&limits)).await?;
@@ -98,12 +93,12 @@ async fn answer<S: Rows + Send + Sync + 'static>(
 }
 
 /// Performs the steps of `call`, whose request has `bytes`.
-async fn perform<S: Rows + Send + Sync + 'static>(
-    api: &V2<S>,
+async fn perform(
+    api: &V2,
     caller: &Caller,
     call: &mut Call,
     bytes: usize,
-    recorded: &mut Recorded<'_, S>,
+    recorded: &mut Recorded<'_>,
 ) -> Result<Reply, Status> {
     let (server, mut event) = (&api.server, Event::Received);
     loop {
@@ -145,7 +140,7 @@ fn convert(parts: &Parts, body: Bytes) -> v2::Request {
     }
 }
 
-fn respond<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>, reply: Reply, meter: Meter) -> Response {
+fn respond(api: Arc<V2>, reply: Reply, meter: Meter) -> Response {
     let Reply { status, headers, body } = reply;
     let body = match body {
         Body::Text(text) => text.into(),

@@ -12,7 +12,6 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::post;
 use quorate_api::quorate::archive::v1::ArchivePolicyRequest;
-use quorate_core::rows::Rows;
 use quorate_doctor::archive::Policy;
 use quorate_doctor::expiry;
 use quorate_member::status::{Code, Status};
@@ -33,10 +32,7 @@ pub(super) fn route(site: &Arc<Site>) -> Router {
 }
 
 /// Reads the archive's policy as `caller`, because the JSON gateway does not offer it. Fails if `caller` must log in.
-pub(super) async fn policy<S: Rows + Send + Sync + 'static>(
-    server: &Server<S>,
-    caller: &Caller,
-) -> Result<Policy, Status> {
+pub(super) async fn policy(server: &Server, caller: &Caller) -> Result<Policy, Status> {
     let read = async {
         // Authentication may still be disabled in the state of a member that has not caught up.
         server.pass_gate(false).await?;

@@ -10,7 +10,6 @@ use axum::extract::Request;
 use axum::middleware::{self, Next};
 use http_body_util::BodyExt as _;
 use quorate_core::error::Error;
-use quorate_core::rows::Rows;
 use quorate_member::memory::Hold;
 use quorate_member::rpc::Rpc;
 use quorate_member::service;
@@ -20,7 +19,7 @@ use tonic::metadata::MetadataMap;
 use super::{Caller, Server, health, wants_leader};
 
 /// Wraps `routes` so that each call must pass [`service::admit`], and counts as a stream of its client.
-pub(super) fn admitted<S: Rows + Send + Sync + 'static>(routes: Router, server: &Arc<Server<S>>) -> Router {
+pub(super) fn admitted(routes: Router, server: &Arc<Server>) -> Router {
     let server = Arc::clone(server);
     routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {
         let server = Arc::clone(&server);
@@ -44,7 +43,7 @@ pub(crate) fn holding(body: Body, hold: Hold) -> Body {
     }))
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     async fn admit(&self, path: &str, wants_leader: bool) -> Result<(), Error> {
         // A health check must report that the member is starting. All other calls wait, because the state may be stale.
         if path.starts_with(health::PREFIX) && self.catch_up.gate().holds_connections() {

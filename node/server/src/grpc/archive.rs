@@ -6,7 +6,6 @@ use std::time::Duration;
 use axum::Router;
 use quorate_api::quorate::archive::v1::archive_server::{Archive, ArchiveServer};
 use quorate_api::quorate::archive::v1::{JobRequest, JobResponse};
-use quorate_core::rows::Rows;
 use quorate_core::store::Need;
 use quorate_member::archive::{Job, WallTime};
 use quorate_member::lifecycle::StreamKind;
@@ -23,14 +22,14 @@ const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
 /// The size limit of a request, which is not charged to the memory budget.
 const REQUEST_BYTES_MAX: usize = 1 << 10;
 
-pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
+pub(super) fn routes(router: Router, server: &Arc<Server>) -> Router {
     add_service(router, &ArchiveServer::new(Service(Arc::clone(server))).max_decoding_message_size(REQUEST_BYTES_MAX))
 }
 
-struct Service<S>(Arc<Server<S>>);
+struct Service(Arc<Server>);
 
 #[tonic::async_trait]
-impl<S: Rows + Send + Sync + 'static> Archive for Service<S> {
+impl Archive for Service {
     async fn archive_base(&self, request: Request<JobRequest>) -> Result<Response<JobResponse>, tonic::Status> {
         Ok(Response::new(self.0.audit_job(Rpc::ArchiveBase, Job::Base, &Caller::from(&request)).await?))
     }
@@ -53,7 +52,7 @@ fn callers_time(request: &Request<JobRequest>) -> Result<WallTime, Status> {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     async fn audit_job(&self, rpc: Rpc, job: Job, caller: &Caller) -> Result<JobResponse, Status> {
         let permission = self.authorize(caller, Access::State(Need::Root)).await;
         permission.inspect_err(|refusal| self.record_check(rpc, caller, None, Some(refusal)))?;

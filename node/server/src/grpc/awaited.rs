@@ -2,11 +2,10 @@
 
 use quorate_core::NodeId;
 use quorate_core::raft::Raft;
-use quorate_core::rows::Rows;
 
 use super::Server;
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Describes which initial members have not started yet. Returns `None` once the cluster has formed.
     pub(crate) fn awaited_members(&self) -> Option<String> {
         let missing = self.member.with_raft(Raft::missing_initial_members);

@@ -7,7 +7,6 @@ use axum::http::Extensions;
 use futures_util::StreamExt as _;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
-use quorate_core::rows::Rows;
 use quorate_core::store::{Need, View};
 use quorate_member::budget::Client;
 use quorate_member::service::Access;
@@ -119,12 +118,12 @@ impl Caller {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Resolves `caller` to a user, based on the state in `snapshot`.
     ///
     /// # Errors
     /// [`Error::InvalidAuthToken`], or [`Error::AuthOldRevision`] for a JWT from before a password change.
-    pub(super) fn author(&self, caller: &Caller, snapshot: &StateSnapshot<'_, S>) -> Result<Author, Error> {
+    pub(super) fn author(&self, caller: &Caller, snapshot: &StateSnapshot<'_>) -> Result<Author, Error> {
         let auth = snapshot.published.view.auth();
         if !auth.is_enabled() {
             return Ok(Author::Nobody);

@@ -74,7 +74,7 @@ enum Attempted {
     Pending(ReplyProgress),
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Handles a unary call from `caller`.
     ///
     /// # Errors

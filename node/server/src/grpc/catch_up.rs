@@ -2,7 +2,6 @@
 //! its [`Signals`].
 
 use quorate_core::error::Error;
-use quorate_core::rows::Rows;
 use quorate_core::store::View;
 use quorate_member::lifecycle::{self, Admission, Gate, StreamKind};
 use quorate_member::signals::{Condition, Signals};
@@ -32,7 +31,7 @@ impl CatchUp {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Returns once the member may serve a call.
     ///
     /// # Errors

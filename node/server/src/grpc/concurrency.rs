@@ -15,7 +15,6 @@ use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::Blob;
 use quorate_core::error::Error;
 use quorate_core::request::{DeleteRangeRequest, KeyRange};
-use quorate_core::rows::Rows;
 use quorate_core::store::Need;
 use quorate_member::budget::Client;
 use quorate_member::concurrency::{self, Campaign, Event, Observe, Recipe, Step};
@@ -33,17 +32,17 @@ use super::{Caller, Resources, Server, add_service, wants_leader};
 use crate::runtime::WatchStream;
 use crate::task;
 
-pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
+pub(super) fn routes(router: Router, server: &Arc<Server>) -> Router {
     let (services, bytes_max) = (Arc::new(Services(Arc::clone(server))), server.message_bytes_max());
     let router = add_service(router, &LockServer::from_arc(Arc::clone(&services)).max_decoding_message_size(bytes_max));
     add_service(router, &ElectionServer::from_arc(services).max_decoding_message_size(bytes_max))
 }
 
-struct Services<S>(Arc<Server<S>>);
+struct Services(Arc<Server>);
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
-impl<S: Rows + Send + Sync + 'static> Services<S> {
+impl Services {
     async fn unary<R: Recipe>(&self, request: Request<R>) -> Answer<R::Reply> {
         self.0.catch_up.gate().check_in_service()?;
         let mut call = Call::new(&self.0, request);
@@ -57,7 +56,7 @@ impl<S: Rows + Send + Sync + 'static> Services<S> {
 }
 
 #[tonic::async_trait]
-impl<S: Rows + Send + Sync + 'static> Lock for Services<S> {
+impl Lock for Services {
     async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
         self.unary(request.map(concurrency::Lock::from)).await
     }
@@ -68,7 +67,7 @@ impl<S: Rows + Send + Sync + 'static> Lock for Services<S> {
 }
 
 #[tonic::async_trait]
-impl<S: Rows + Send + Sync + 'static> Election for Services<S> {
+impl Election for Services {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Answer<CampaignResponse> {
         self.unary(request.map(Campaign::from)).await
     }
@@ -120,16 +119,16 @@ async fn charge_value(
 }
 
 /// A running recipe. Dropping it runs the recipe's cleanup, unless the member is draining.
-struct Call<S: Rows + Send + Sync + 'static, R: Recipe> {
-    server: Arc<Server<S>>,
+struct Call<R: Recipe> {
+    server: Arc<Server>,
     caller: Caller,
     recipe: R,
-    watcher: Option<Watcher<S>>,
+    watcher: Option<Watcher>,
     has_begun_cleanup: bool,
 }
 
-impl<S: Rows + Send + Sync + 'static, R: Recipe> Call<S, R> {
-    fn new(server: &Arc<Server<S>>, request: Request<R>) -> Self {
+impl<R: Recipe> Call<R> {
+    fn new(server: &Arc<Server>, request: Request<R>) -> Self {
         Self {
             server: Arc::clone(server),
             caller: Caller::from(&request),
@@ -174,7 +173,7 @@ impl<S: Rows + Send + Sync + 'static, R: Recipe> Call<S, R> {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static, R: Recipe> Drop for Call<S, R> {
+impl<R: Recipe> Drop for Call<R> {
     fn drop(&mut self) {
         // The clients of a draining member retry elsewhere with the same key. A late delete could remove that key after
         // the retry has acquired the lock.
@@ -184,11 +183,7 @@ impl<S: Rows + Send + Sync + 'static, R: Recipe> Drop for Call<S, R> {
     }
 }
 
-async fn call<S: Rows + Send + Sync + 'static>(
-    server: &Server<S>,
-    caller: &Caller,
-    request: concurrency::Request,
-) -> Result<Event, Status> {
+async fn call(server: &Server, caller: &Caller, request: concurrency::Request) -> Result<Event, Status> {
     match request {
         concurrency::Request::Range(request) => server.call(caller, request).await.map(Event::Range),
         concurrency::Request::Delete(request) => server.call(caller, request).await.map(Event::Deleted),
@@ -198,8 +193,8 @@ async fn call<S: Rows + Send + Sync + 'static>(
 }
 
 /// A watch stream with the one watcher of a recipe.
-struct Watcher<S: Send + Sync + 'static> {
-    stream: WatchStream<S>,
+struct Watcher {
+    stream: WatchStream,
     keys: KeyRange,
     /// The request with which the client would leave its queue.
     release: Option<DeleteRangeRequest>,
@@ -208,8 +203,8 @@ struct Watcher<S: Send + Sync + 'static> {
     unread: u64,
 }
 
-impl<S: Rows + Send + Sync + 'static> Watcher<S> {
-    fn new(server: &Server<S>, create: pb::WatchCreateRequest, queued_key: Option<bytes::Bytes>) -> Self {
+impl Watcher {
+    fn new(server: &Server, create: pb::WatchCreateRequest, queued_key: Option<bytes::Bytes>) -> Self {
         let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let (stream, keys) = (server.member.watch(), watch::keys(&request).expect("the request creates a watcher"));
         stream.send(watch::input(stream.id, request).expect("the request creates a watcher"));
@@ -218,7 +213,7 @@ impl<S: Rows + Send + Sync + 'static> Watcher<S> {
     }
 
     /// Waits until the watcher has events or is canceled. Fails once `caller` has lost its access.
-    async fn changes(&mut self, server: &Server<S>, caller: &Caller) -> Result<Event, Status> {
+    async fn changes(&mut self, server: &Server, caller: &Caller) -> Result<Event, Status> {
         let needs = [Need::Read(&self.keys), self.release.as_ref().map_or(Need::Nothing, Need::Delete)];
         let response = loop {
             self.stream.taken(std::mem::take(&mut self.unread));

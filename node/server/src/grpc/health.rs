@@ -7,7 +7,6 @@ use axum::Router;
 use quorate_api::grpc::health::v1::health_check_response::ServingStatus;
 use quorate_api::grpc::health::v1::health_server::{Health, HealthServer};
 use quorate_api::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse};
-use quorate_core::rows::Rows;
 use quorate_member::lifecycle::{Gate, StreamKind};
 use tonic::{Request, Response, Status};
 
@@ -17,11 +16,11 @@ use super::{Server, add_service, wants_leader};
 /// The paths of the health service begin with this.
 pub(super) const PREFIX: &str = "/grpc.health.v1.Health/";
 
-pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
+pub(super) fn routes(router: Router, server: &Arc<Server>) -> Router {
     add_service(router, &HealthServer::new(Checks(Arc::clone(server))))
 }
 
-struct Checks<S>(Arc<Server<S>>);
+struct Checks(Arc<Server>);
 
 fn status(gate: Gate) -> ServingStatus {
     if gate.is_healthy() { ServingStatus::Serving } else { ServingStatus::NotServing }
@@ -32,7 +31,7 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
 }
 
 #[tonic::async_trait]
-impl<S: Rows + Send + Sync + 'static> Health for Checks<S> {
+impl Health for Checks {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         match request.get_ref().service.as_str() {
             "" => Ok(Response::new(answer(status(self.0.catch_up.gate())))),

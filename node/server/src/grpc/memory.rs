@@ -8,7 +8,6 @@ use quorate_api::quorate::traffic::v1::Holder;
 use quorate_core::command::Outcome;
 use quorate_core::operation::OperationResult;
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::rows::Rows;
 use quorate_member::memory::{Hold, Holdings, Kind, LeaseOwners, Limits};
 use quorate_member::space::CHECK_INTERVAL;
 use quorate_member::status::Status;
@@ -100,7 +99,7 @@ impl MemoryUse {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Measures the process and the index. It never returns.
     pub(crate) async fn monitor_memory(self: Arc<Self>) {
         let (memory, mut swept, mut reported) = (&self.memory, Instant::now(), None);

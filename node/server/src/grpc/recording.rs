@@ -2,7 +2,6 @@
 
 use quorate_core::auth::Author;
 use quorate_core::request::KeyRange;
-use quorate_core::rows::Rows;
 use quorate_core::store::Need;
 use quorate_member::rpc::Rpc;
 use quorate_member::service::Access;
@@ -13,13 +12,13 @@ use crate::listener::RemoteAddress;
 use crate::telemetry::activity::record::{Kind, Record, Verdict};
 
 /// A call in progress. Dropping it reports the call, so a client cannot avoid the audit log by disconnecting.
-pub(crate) struct Recording<'a, S: Rows + Send + Sync + 'static> {
-    server: &'a Server<S>,
+pub(crate) struct Recording<'a> {
+    server: &'a Server,
     caller: &'a Caller,
     pub(crate) record: Box<Record>,
 }
 
-impl<S: Rows + Send + Sync + 'static> Drop for Recording<'_, S> {
+impl Drop for Recording<'_> {
     fn drop(&mut self) {
         if !self.server.activity.wants(&self.record) {
             return;
@@ -44,10 +43,10 @@ impl<S: Rows + Send + Sync + 'static> Drop for Recording<'_, S> {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Starts to record a call. The user of a write is looked up now, because the write may end the user's session. The
     /// user of a read is looked up only if the record is used.
-    pub(crate) fn recording<'a>(&'a self, caller: &'a Caller, mut record: Box<Record>) -> Recording<'a, S> {
+    pub(crate) fn recording<'a>(&'a self, caller: &'a Caller, mut record: Box<Record>) -> Recording<'a> {
         record.api = if caller.is_json() { "json" } else { "grpc" };
         if record.kind != Kind::Read {
             record.client = self.user(caller).unwrap_or_default();

@@ -16,7 +16,7 @@ use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::Author;
-use quorate_core::rows::Rows;
+use quorate_core::rows::Rows as _;
 use quorate_core::store::Need;
 use quorate_etcd::snapshot::stream::SnapshotStream;
 use quorate_member::applier::Published;
@@ -29,6 +29,7 @@ use quorate_member::service::grant::Grant;
 use quorate_member::service::kv::RangeStream;
 use quorate_member::space;
 use quorate_member::status::{Code, Status};
+use quorate_storage::fjall::FjallSnapshot;
 use quorate_storage::parallel::Readers;
 use quorate_system::memory::Memory;
 use quorate_system::{heap, priority};
@@ -66,7 +67,7 @@ pub(super) type Sender<T> = mpsc::Sender<Result<T, tonic::Status>>;
 pub(super) type StreamFuture<T> =
     Pin<Box<dyn Future<Output = Result<tonic::Response<Replies<T>>, tonic::Status>> + Send>>;
 
-pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
+pub(super) fn routes(router: Router, server: &Arc<Server>) -> Router {
     let keep_alive = Arc::clone(server);
     let range_stream = Arc::clone(server);
     let snapshot = Arc::clone(server);
@@ -95,9 +96,9 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &A
         )
 }
 
-struct KeepAlives<S>(Arc<Server<S>>);
+struct KeepAlives(Arc<Server>);
 
-impl<S: Rows + Send + Sync + 'static> StreamingService<pb::LeaseKeepAliveRequest> for KeepAlives<S> {
+impl StreamingService<pb::LeaseKeepAliveRequest> for KeepAlives {
     type Response = pb::LeaseKeepAliveResponse;
     type ResponseStream = Replies<pb::LeaseKeepAliveResponse>;
     type Future = StreamFuture<pb::LeaseKeepAliveResponse>;
@@ -114,9 +115,9 @@ impl<S: Rows + Send + Sync + 'static> StreamingService<pb::LeaseKeepAliveRequest
     }
 }
 
-struct Snapshots<S>(Arc<Server<S>>);
+struct Snapshots(Arc<Server>);
 
-impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::SnapshotRequest> for Snapshots<S> {
+impl ServerStreamingService<pb::SnapshotRequest> for Snapshots {
     type Response = pb::SnapshotResponse;
     type ResponseStream = Replies<pb::SnapshotResponse>;
     type Future = StreamFuture<pb::SnapshotResponse>;
@@ -139,7 +140,7 @@ impl<S: Rows + Send + Sync + 'static> ServerStreamingService<pb::SnapshotRequest
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Opens a stream that is closed when the member stops. The future that `serve` returns sends the replies. It runs
     /// in the connection's task until it finishes or the stream is [interrupted](Server::interrupted). In both cases,
     /// an error is sent as the last item. Up to `ahead` replies are buffered for the client.
@@ -273,7 +274,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
     }
 
     /// Returns once the backup of `state` keeps too much disk space in use, even if its client reads nothing.
-    async fn backup_canceled(&self, state: &Published<S>) -> Status {
+    async fn backup_canceled(&self, state: &Published<FjallSnapshot>) -> Status {
         let (rows, began) = (&state.rows, Instant::now());
         let limit = space::BackupLimit::new(rows, &state.view);
         loop {

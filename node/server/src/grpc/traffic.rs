@@ -6,7 +6,6 @@ use std::time::Duration;
 use axum::Router;
 use quorate_api::quorate::traffic::v1::traffic_server::{Traffic, TrafficServer};
 use quorate_api::quorate::traffic::v1::{SampleRequest, SampleResponse};
-use quorate_core::rows::Rows;
 use quorate_core::store::Need;
 use quorate_member::lifecycle::StreamKind;
 use quorate_member::rpc::Rpc;
@@ -22,20 +21,20 @@ const DURATION_MAX: Duration = Duration::from_secs(60);
 /// The size limit of a request, which is not charged to the memory budget.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
-pub(super) fn routes<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
+pub(super) fn routes(router: Router, server: &Arc<Server>) -> Router {
     add_service(router, &TrafficServer::new(Service(Arc::clone(server))).max_decoding_message_size(REQUEST_BYTES_MAX))
 }
 
-struct Service<S>(Arc<Server<S>>);
+struct Service(Arc<Server>);
 
 #[tonic::async_trait]
-impl<S: Rows + Send + Sync + 'static> Traffic for Service<S> {
+impl Traffic for Service {
     async fn sample(&self, request: Request<SampleRequest>) -> Result<Response<SampleResponse>, tonic::Status> {
         Ok(Response::new(self.0.sample(&Caller::from(&request), request.get_ref()).await?))
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     async fn sample(&self, caller: &Caller, request: &SampleRequest) -> Result<SampleResponse, Status> {
         self.authorize_sample(caller).await?;
         let duration = Duration::from_millis(request.milliseconds.into());

@@ -9,7 +9,6 @@ use axum::routing::post_service;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quorate_api::etcdserverpb::AuthenticateRequest;
-use quorate_core::rows::Rows;
 use quorate_member::budget::{Charge, Cost};
 use quorate_member::rpc::{Handler, Rpc, Shape};
 use quorate_member::service::Method;
@@ -59,7 +58,7 @@ fn decoder(rpc: Rpc) -> Option<Decoder> {
 }
 
 /// Returns the routes of the unary methods that `quorate_member` handles.
-pub(super) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -> Router {
+pub(super) fn routes(server: &Arc<Server>) -> Router {
     let methods = Rpc::ALL.iter().filter_map(|&rpc| Some((rpc, decoder(rpc)?)));
     methods.fold(Router::new(), |router, (rpc, Decoder(decode))| {
         let path = rpc.path();
@@ -71,22 +70,16 @@ pub(super) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>) -
 
 /// The handler of a unary method. It is not generic over the method, because a copy per method would make up a tenth of
 /// the server's code.
-struct Unary<S> {
-    server: Arc<Server<S>>,
+#[derive(Clone)]
+struct Unary {
+    server: Arc<Server>,
     metrics: Arc<MethodMetrics>,
     rpc: Rpc,
     method: usize,
     decode: Decode,
 }
 
-impl<S> Clone for Unary<S> {
-    fn clone(&self) -> Self {
-        let Self { server, metrics, rpc, method, decode } = self;
-        Self { server: Arc::clone(server), metrics: Arc::clone(metrics), rpc: *rpc, method: *method, decode: *decode }
-    }
-}
-
-impl<S: Rows + Send + Sync + 'static> Unary<S> {
+impl Unary {
     async fn serve(self, request: Request) -> Response {
         let bytes_max = self.server.message_bytes_max();
         self.server.metrics.client_versions.count(request.headers(), false);

@@ -15,7 +15,6 @@ use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Term;
 use quorate_core::error::Error;
-use quorate_core::rows::Rows;
 use quorate_core::watch::{Delivered, Input, Response};
 use quorate_member::budget::Charge;
 use quorate_member::memory::Hold;
@@ -39,7 +38,7 @@ const BATCHES_AHEAD: usize = 2;
 /// A smaller message is not compressed, because it would hardly shrink, and each message needs a new compressor.
 const GZIP_BYTES_MIN: usize = 1 << 10;
 
-pub(super) fn route<S: Rows + Send + Sync + 'static>(router: Router, server: &Arc<Server<S>>) -> Router {
+pub(super) fn route(router: Router, server: &Arc<Server>) -> Router {
     let server = Arc::clone(server);
     let serve = move |request: Request| async move {
         let format = Format::of(request.headers(), request.extensions());
@@ -99,7 +98,7 @@ impl Output {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Returns the error for a create request that the caller is not authorized to make.
     async fn refusal(&self, caller: &Caller, request: &pb::WatchRequest) -> Option<Status> {
         let keys = watch::keys(request)?;

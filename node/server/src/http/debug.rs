@@ -8,7 +8,6 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use quorate_core::raft::Role;
-use quorate_core::rows::Rows;
 use quorate_system::memory::Meter;
 use quorate_system::secrets::{HIDDEN, redact};
 use serde_json::{Value, json};
@@ -27,7 +26,7 @@ pub struct DebugPages {
     pub has_traces: bool,
 }
 
-pub(super) fn routes<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, pages: DebugPages) -> Router {
+pub(super) fn routes(server: &Arc<Server>, pages: DebugPages) -> Router {
     let server = Arc::clone(server);
     let mut router = Router::new().route("/debug/vars", get(move || render(move || variables(&server))));
     if pages.has_profiles {
@@ -94,7 +93,7 @@ fn without_secrets(args: impl Iterator<Item = String>) -> Vec<String> {
 }
 
 /// Serves `/debug/vars` like Go's expvar in etcd, omitting the memory statistics that have no equivalent here.
-fn variables<S: Rows + Send + Sync + 'static>(server: &Server<S>) -> Response {
+fn variables(server: &Server) -> Response {
     let status = server.member.status();
     let applied = server.snapshot().state().status.applied;
     let raft = &status.raft;

@@ -9,7 +9,6 @@ use axum::response::{IntoResponse as _, Response};
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Request::ReadIndex;
-use quorate_core::rows::Rows;
 use quorate_core::store::View;
 use quorate_member::service::check_not_diverged;
 use quorate_member::signals::{Absence, Signals};
@@ -20,7 +19,7 @@ use crate::listener::PLAIN;
 use crate::listener::fallback::{get, plain_text};
 
 /// Adds the health checks to `router`.
-pub(super) fn routes<S: Rows + Send + Sync + 'static>(mut router: Router, server: &Arc<Server<S>>) -> Router {
+pub(super) fn routes(mut router: Router, server: &Arc<Server>) -> Router {
     let it = Arc::clone(server);
     router = router.route("/health", get(move |uri: Uri| async move { page(&it, &uri).await }));
     for (page, checks) in [("livez", LIVE), ("readyz", READY)] {
@@ -56,7 +55,7 @@ enum Unhealthy {
     Learner,
 }
 
-impl<S: Rows + Send + Sync + 'static> Server<S> {
+impl Server {
     /// Returns the obstacles that keep this member from serving, if there are any.
     pub(crate) fn why_out_of_service(&self) -> Option<String> {
         let errors = self.obstacles.borrow().errors().reduce(|all, next| format!("{all}; {next}"));
@@ -109,7 +108,7 @@ impl<S: Rows + Send + Sync + 'static> Server<S> {
 }
 
 /// Serves `/health`.
-pub(super) async fn page<S: Rows + Send + Sync + 'static>(server: &Server<S>, uri: &Uri) -> Response {
+pub(super) async fn page(server: &Server, uri: &Uri) -> Response {
     let serializable = query(uri).any(|(name, value)| name == "serializable" && value == "true");
     let excluded: Vec<&str> = query(uri).filter(|(name, _)| *name == "exclude").map(|(_, value)| value).collect();
     let alarm = {
@@ -164,7 +163,7 @@ impl Check {
         }
     }
 
-    async fn run<S: Rows + Send + Sync + 'static>(self, server: &Server<S>) -> Result<(), Unhealthy> {
+    async fn run(self, server: &Server) -> Result<(), Unhealthy> {
         match self {
             Self::DataCorruption => {
                 let alarms = server.current_signals().own_alarms;
@@ -179,12 +178,7 @@ impl Check {
     }
 }
 
-async fn run_checks<S: Rows + Send + Sync + 'static>(
-    server: &Server<S>,
-    page: &str,
-    checks: &[Check],
-    uri: &Uri,
-) -> Response {
+async fn run_checks(server: &Server, page: &str, checks: &[Check], uri: &Uri) -> Response {
     let excluded: Vec<&str> = query(uri).filter(|(name, _)| *name == "exclude").map(|(_, value)| value).collect();
     let verbose = query(uri).any(|(name, _)| name == "verbose");
     let (mut lines, mut failed) = (String::new(), false);

@@ -7,17 +7,12 @@ use axum::response::{IntoResponse as _, Response};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use quorate_core::raft::Role;
-use quorate_core::rows::Rows;
 
 use crate::grpc::Server;
 use crate::telemetry::metrics::Metrics;
 
 /// Renders all metrics and appends `certificates`, with gzip compression if `headers` accept it. This blocks the thread.
-pub(super) fn page<S: Rows + Send + Sync + 'static>(
-    server: &Server<S>,
-    certificates: &str,
-    headers: &HeaderMap,
-) -> Response {
+pub(super) fn page(server: &Server, certificates: &str, headers: &HeaderMap) -> Response {
     refresh(server);
     let (content_type, text) =
         ([(header::CONTENT_TYPE, Metrics::CONTENT_TYPE)], server.metrics.render() + certificates);
@@ -31,7 +26,7 @@ pub(super) fn page<S: Rows + Send + Sync + 'static>(
         .into_response()
 }
 
-fn refresh<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
+fn refresh(server: &Server) {
     let (metrics, snapshot) = (&server.metrics, server.snapshot());
     let state = snapshot.state();
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
@@ -69,14 +64,14 @@ fn refresh<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
 }
 
 /// Creates the counters of a health check, so that they are exported as 0 before its first run.
-pub(super) fn count_checks<S>(server: &Server<S>, page: &str, check: &str) {
+pub(super) fn count_checks(server: &Server, page: &str, check: &str) {
     for status in ["success", "error"] {
         server.metrics.health_checks.with_label_values(&[page, check, status]);
     }
 }
 
 /// Records the result of a health check.
-pub(super) fn note_check<S>(server: &Server<S>, page: &str, check: &str, is_ok: bool) {
+pub(super) fn note_check(server: &Server, page: &str, check: &str, is_ok: bool) {
     let status = if is_ok { "success" } else { "error" };
     server.metrics.health_checks.with_label_values(&[page, check, status]).inc();
     server.metrics.health_check.with_label_values(&[page, check]).set(is_ok.into());

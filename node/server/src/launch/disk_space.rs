@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quorate_api::quorate::usage::v1::Entry;
 use quorate_core::replica::space::{Measurement, Room, SMALL_WRITE_BYTES, SpaceStatus, State};
 use quorate_core::request::AlarmKind;
-use quorate_core::rows::Rows;
+use quorate_core::rows::Rows as _;
 use quorate_core::store::usage::Sizes;
 use quorate_etcd::go::format_size;
 use quorate_member::budget::Cost;
@@ -36,7 +36,7 @@ impl Disks {
 }
 
 /// Passes measurements of the disk to consensus, and publishes their consequences. It never returns.
-pub(super) async fn monitor<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, disks: Disks) {
+pub(super) async fn monitor(server: Arc<Server>, disks: Disks) {
     let (mut monitor, mut before) = (Monitor::default(), SpaceStatus::default());
     loop {
         let usage = server.member.published().rows.disk_usage();
@@ -123,7 +123,7 @@ fn log_changes(before: SpaceStatus, now: SpaceStatus, directory: &Path) {
 }
 
 /// Logs the cause of each NOSPACE alarm. It never returns.
-pub(super) async fn explain_alarms<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>) {
+pub(super) async fn explain_alarms(server: Arc<Server>) {
     server.member.reached(Phase::Serving).await;
     let mut was_alarmed = false;
     loop {
@@ -137,7 +137,7 @@ pub(super) async fn explain_alarms<S: Rows + Send + Sync + 'static>(server: Arc<
 }
 
 /// Logs the prefixes and the keys that use the most space.
-async fn log_usage<S: Rows + Send + Sync + 'static>(server: &Server<S>) {
+async fn log_usage(server: &Server) {
     let (sizes, resources) = (Sizes::of(&server.member.published().view), &server.resources);
     let query = Query::new(SUMMARY).expect("the request is valid");
     let usage = resources.workers.run(&resources.own_client, Cost::Long, move || query.run(&sizes)).await;

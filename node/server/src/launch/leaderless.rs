@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::raft::Raft;
-use quorate_core::rows::Rows;
 use tracing::warn;
 
 use crate::grpc::Server;
@@ -24,10 +23,7 @@ async fn has_etcd_peer(directory: &Directory) -> bool {
 }
 
 /// Logs the missing members whenever this member has no leader. The future never completes.
-pub(super) async fn log_lost_quorum<S: Rows + Send + Sync + 'static>(
-    server: Arc<Server<S>>,
-    directory: Arc<Directory>,
-) {
+pub(super) async fn log_lost_quorum(server: Arc<Server>, directory: Arc<Directory>) {
     let mut status = server.member.status_changes();
     loop {
         if status.wait_for(|status| status.leader.is_none()).await.is_err() {

@@ -12,7 +12,7 @@ use quorate_member::url::{Address, Url};
 use tokio::task::JoinSet;
 use tracing::info;
 
-use super::{LaunchError, Rows, setup};
+use super::{LaunchError, setup};
 use crate::config::{MemberConfig, Tls};
 use crate::grpc::Server;
 use crate::listener::browser::{ClientUrls, Guard};
@@ -56,8 +56,8 @@ impl Ports {
     pub(super) fn serve(
         self,
         config: &MemberConfig,
-        server: &Arc<Server<Rows>>,
-        v2: &Arc<V2<Rows>>,
+        server: &Arc<Server>,
+        v2: &Arc<V2>,
         directory: &Arc<Directory>,
         peer_routes: &Router,
         servers: &mut JoinSet<()>,
@@ -116,8 +116,8 @@ pub(super) async fn is_dialed(config: &MemberConfig, time: Duration) -> Result<b
 /// Returns the routes of the client ports and of the HTTP ports, each with the name of its traffic in the log.
 fn client_routes(
     config: &MemberConfig,
-    server: &Arc<Server<Rows>>,
-    v2: &Arc<V2<Rows>>,
+    server: &Arc<Server>,
+    v2: &Arc<V2>,
     directory: &Arc<Directory>,
     has_http_ports: bool,
 ) -> [(&'static str, Routes); 2] {
@@ -137,7 +137,7 @@ fn client_routes(
     [client, ("http", with_console(http::without_grpc(plain).into()))]
 }
 
-fn client_urls(server: &Arc<Server<Rows>>) -> ClientUrls {
+fn client_urls(server: &Arc<Server>) -> ClientUrls {
     let server = Arc::clone(server);
     Arc::new(move || members(&server.snapshot().state()).into_iter().flat_map(|member| member.client_urls).collect())
 }

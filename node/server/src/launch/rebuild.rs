@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use quorate_core::replica::space::State;
-use quorate_core::rows::Rows;
 use quorate_member::lifecycle::Phase;
 use quorate_member::peer::{EXCLUSION_POLL_INTERVAL, inquiry};
 use quorate_member::space::CHECK_INTERVAL;
@@ -14,10 +13,7 @@ use crate::peer::{Directory, exclusion};
 use crate::runtime::Member;
 
 /// Marks the data as expendable from the request for a rebuild until the member serves again. It never returns.
-pub(super) async fn run<S>(member: Member<S>, directory: Arc<Directory>, mark: ExpendableMark)
-where
-    S: Rows + Send + Sync + 'static,
-{
+pub(super) async fn run(member: Member, directory: Arc<Directory>, mark: ExpendableMark) {
     let mark = Arc::new(mark);
     let change_mark = |change: fn(&ExpendableMark) -> std::io::Result<()>| {
         let mark = Arc::clone(&mark);

@@ -8,14 +8,13 @@ use axum::http::header;
 use quorate_member::url::Url;
 use serde_json::{Value, json};
 
-use super::Rows;
 use crate::config::{ClusterState, MemberConfig, Tls};
 use crate::grpc::Server;
 use crate::listener::fallback::get;
 use crate::peer::{Directory, failure};
 
 /// Returns the route of the page.
-pub(super) fn route(config: &MemberConfig, server: &Arc<Server<Rows>>, directory: &Arc<Directory>) -> Router {
+pub(super) fn route(config: &MemberConfig, server: &Arc<Server>, directory: &Arc<Directory>) -> Router {
     let (config, server, directory) = (Arc::new(config.clone()), Arc::clone(server), Arc::clone(directory));
     let serve = move || async move {
         ([(header::CONTENT_TYPE, "application/json")], page(&config, &server, &directory).to_string())
@@ -23,7 +22,7 @@ pub(super) fn route(config: &MemberConfig, server: &Arc<Server<Rows>>, directory
     Router::new().route("/setup", get(serve))
 }
 
-fn page(config: &MemberConfig, server: &Server<Rows>, directory: &Directory) -> Value {
+fn page(config: &MemberConfig, server: &Server, directory: &Directory) -> Value {
     let published = server.member.published();
     // With authentication, only users may learn names, URLs and paths.
     let is_open = !published.view.auth().is_enabled();

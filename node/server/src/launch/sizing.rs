@@ -4,10 +4,9 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::rows::Rows;
 use quorate_member::applier::Applier;
-use quorate_member::backend::Backends;
 use quorate_member::sizing::Sizing;
+use quorate_storage::fjall::FjallBackends;
 use quorate_system::memory::Memory;
 use tokio::task::spawn_blocking;
 use tracing::info;
@@ -19,7 +18,7 @@ use crate::grpc::Server;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns a function that the applier's thread calls before each turn. It does nothing unless the memory has changed.
-pub(super) fn for_applier<B: Backends>(sizing: Sizing) -> impl FnMut(&mut Applier<B>) + Send + 'static {
+pub(super) fn for_applier(sizing: Sizing) -> impl FnMut(&mut Applier<FjallBackends>) + Send + 'static {
     let mut sized_for = None;
     move |applier| {
         let memory = Memory::of_process();
@@ -30,7 +29,7 @@ pub(super) fn for_applier<B: Backends>(sizing: Sizing) -> impl FnMut(&mut Applie
 }
 
 /// Resizes the rest of the member whenever its memory changes. It never returns.
-pub(super) async fn follow_memory<S: Rows + Send + Sync + 'static>(sizing: Sizing, server: Arc<Server<S>>) {
+pub(super) async fn follow_memory(sizing: Sizing, server: Arc<Server>) {
     let mut sized_for = Memory::of_process();
     loop {
         // On old kernels, a read of `memory.stat` can take seconds.

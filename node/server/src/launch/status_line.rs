@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::rows::Rows;
 use quorate_member::lifecycle::Phase;
 use quorate_system::service_manager;
 
@@ -13,7 +12,7 @@ use crate::peer::Directory;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports each change of the member's condition. Returns at once if there is no service manager.
-pub(super) async fn report<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, directory: Arc<Directory>) {
+pub(super) async fn report(server: Arc<Server>, directory: Arc<Directory>) {
     let mut reported = String::new();
     while service_manager::is_present() {
         let line = describe(&server, &directory);
@@ -24,7 +23,7 @@ pub(super) async fn report<S: Rows + Send + Sync + 'static>(server: Arc<Server<S
     }
 }
 
-fn describe<S: Rows + Send + Sync + 'static>(server: &Server<S>, directory: &Directory) -> String {
+fn describe(server: &Server, directory: &Directory) -> String {
     if let Some(reason) = &server.migration.status().halted {
         return format!("the migration from etcd has halted: {reason}");
     }

@@ -10,7 +10,6 @@ use futures_util::stream::{BoxStream, StreamExt as _};
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_server::{Peer, PeerServer};
 use quorate_core::replica::io::Request::ReadIndex;
-use quorate_core::rows::Rows;
 use quorate_member::peer::inquiry;
 use quorate_member::peer::link::{Handshake, Kind, Side};
 use quorate_member::service::cluster;
@@ -27,7 +26,7 @@ use crate::listener::fallback::{self, get};
 use crate::listener::{ConnectionInfo, Pulse};
 
 /// Returns the routes of the peer port: peer streams, `/version` and `/members`.
-pub fn router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, directory: &Arc<Directory>) -> Router {
+pub fn router(server: &Arc<Server>, directory: &Arc<Directory>) -> Router {
     // The reference is weak because the member owns the directory.
     let receiver = Arc::downgrade(server);
     directory.deliver_to(Box::new(move |from, frames| {
@@ -55,7 +54,7 @@ pub fn router<S: Rows + Send + Sync + 'static>(server: &Arc<Server<S>>, director
 
 /// Returns whether a member that follows etcd may report its records. A joining etcd gives up if the first answer is
 /// outdated, but asks the next member after an error. A joining Quorate member asks all members.
-async fn has_recent_records<S: Rows + Send + Sync + 'static>(server: &Server<S>, headers: &HeaderMap) -> bool {
+async fn has_recent_records(server: &Server, headers: &HeaderMap) -> bool {
     if headers.contains_key(etcd::QUORATE) {
         return server.member.published().view.members().iter().next().is_some();
     }
@@ -63,7 +62,7 @@ async fn has_recent_records<S: Rows + Send + Sync + 'static>(server: &Server<S>,
     matches!(read.await, Ok(Ok(_)))
 }
 
-async fn members<S: Rows + Send + Sync + 'static>(server: &Server<S>, headers: &HeaderMap) -> axum::response::Response {
+async fn members(server: &Server, headers: &HeaderMap) -> axum::response::Response {
     if server.migration.follows_etcd() && !has_recent_records(server, headers).await {
         return fallback::plain_text(StatusCode::SERVICE_UNAVAILABLE, "this member has not caught up with etcd\n");
     }
@@ -74,8 +73,8 @@ async fn members<S: Rows + Send + Sync + 'static>(server: &Server<S>, headers: &
     (headers, quorate_etcd::peer::http::members(&members)).into_response()
 }
 
-struct Streams<S> {
-    server: Arc<Server<S>>,
+struct Streams {
+    server: Arc<Server>,
     directory: Arc<Directory>,
 }
 
@@ -83,7 +82,7 @@ type Messages = BoxStream<'static, Result<pb::Message, Status>>;
 type Answer = Result<Response<Messages>, Status>;
 
 #[tonic::async_trait]
-impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
+impl Peer for Streams {
     type ExchangeStream = Messages;
     type SnapshotStream = Messages;
 
@@ -110,7 +109,7 @@ impl<S: Rows + Send + Sync + 'static> Peer for Streams<S> {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Streams<S> {
+impl Streams {
     async fn accept(&self, request: Request<Streaming<pb::Message>>, kind: Kind) -> Answer {
         let connection = request.extensions().get::<ConnectionInfo>();
         let (address, has_tls) =

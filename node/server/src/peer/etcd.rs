@@ -27,7 +27,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use quorate_core::NodeId;
-use quorate_core::rows::Rows;
 use quorate_etcd::adapter::Status;
 use quorate_etcd::adapter::io::{Input, Output};
 use quorate_etcd::peer::Program;
@@ -48,8 +47,8 @@ use crate::migration::{Connections, etcd_version};
 const LEASE_REQUESTS_MAX: usize = 64;
 
 /// The connections between this member and the etcd members.
-pub(crate) struct Transport<S> {
-    server: Arc<Server<S>>,
+pub(crate) struct Transport {
+    server: Arc<Server>,
     directory: Arc<Directory>,
     client: Client,
     links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
@@ -60,9 +59,9 @@ pub(crate) struct Transport<S> {
     started: Instant,
 }
 
-impl<S: Rows + Send + Sync + 'static> Transport<S> {
+impl Transport {
     /// Creates the transport of a member with the data directory `data_dir`, which must be locked.
-    pub(crate) fn new(server: &Arc<Server<S>>, directory: &Arc<Directory>, data_dir: &Path) -> Arc<Self> {
+    pub(crate) fn new(server: &Arc<Server>, directory: &Arc<Directory>, data_dir: &Path) -> Arc<Self> {
         Arc::new(Self {
             server: Arc::clone(server),
             directory: Arc::clone(directory),
@@ -150,7 +149,7 @@ impl<S: Rows + Send + Sync + 'static> Transport<S> {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Connections for Transport<S> {
+impl Connections for Transport {
     fn reaches(&self, peer: NodeId) -> bool {
         self.directory.is_connected(peer)
     }

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 
 use quorate_api::quorate::peer::v1 as pb;
-use quorate_core::rows::Rows;
 use quorate_member::peer::EXCLUSION_POLL_INTERVAL;
 use quorate_member::url::Url;
 use tracing::{info, warn};
@@ -22,14 +21,7 @@ const ROUNDS_PER_LOG: u32 = 30;
 
 /// Polls the other members until one reports that `incarnation` is excluded, and then notifies `member`. Returns early
 /// if a snapshot restores the member's state. Polls the URLs in `directory` and in `configured`.
-pub async fn wait<S>(
-    member: Member<S>,
-    directory: Arc<Directory>,
-    configured: Vec<Url>,
-    incarnation: pb::MemberIncarnation,
-) where
-    S: Rows + Send + Sync + 'static,
-{
+pub async fn wait(member: Member, directory: Arc<Directory>, configured: Vec<Url>, incarnation: pb::MemberIncarnation) {
     for round in 0_u32.. {
         let Answers { is_excluded, answers, last_error } = ask(&directory, &configured, &incarnation).await;
         if is_excluded {

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
-use quorate_core::rows::Rows;
 use quorate_core::{Revision, StreamId, v2, watch};
 use quorate_member::applier::io::Output;
 use quorate_member::applier::{self, Applier, HistoryRead, OpenError, Published};
-use quorate_member::backend::{Backend, BackendError, Backends};
+use quorate_member::backend::{Backend as _, BackendError};
 use quorate_member::driver::io::Event;
 use quorate_member::service::grant::AuthVersion;
+use quorate_storage::fjall::{FjallBackends, FjallSnapshot};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
@@ -21,8 +21,8 @@ use super::worker::{DriverItem, Worker};
 use super::{Observer, deadline, since, spawn};
 
 /// The state that the applier shares with readers, watchers and callers waiting for a background job.
-pub(super) struct ReadSide<S> {
-    pub(super) published: RwLock<Arc<Published<S>>>,
+pub(super) struct ReadSide {
+    pub(super) published: RwLock<Arc<Published<FjallSnapshot>>>,
     /// Whether the published state lacks its index. See [`Applier::unload_above`].
     pub(super) is_unloaded: AtomicBool,
     /// See [`Applier::database_bytes`].
@@ -42,12 +42,8 @@ pub(super) struct ReadSide<S> {
     pub(super) defragmenting: Mutex<Vec<oneshot::Sender<Result<(), BackendError>>>>,
 }
 
-impl<S> ReadSide<S> {
-    pub(super) fn new<B>(applier: &Applier<B>) -> Self
-    where
-        B: Backends<Backend: Backend<Snapshot = S>>,
-        S: Rows,
-    {
+impl ReadSide {
+    pub(super) fn new(applier: &Applier<FjallBackends>) -> Self {
         Self {
             published: RwLock::new(applier.published()),
             is_unloaded: AtomicBool::new(false),
@@ -64,24 +60,24 @@ impl<S> ReadSide<S> {
 }
 
 /// Adapts an applier's limits to the current memory, before each turn.
-pub(crate) type Resize<B> = Box<dyn FnMut(&mut Applier<B>) + Send>;
+pub(crate) type Resize = Box<dyn FnMut(&mut Applier<FjallBackends>) + Send>;
 
-pub(super) struct ApplyWorker<B: Backends, S> {
-    pub(super) applier: Applier<B>,
-    pub(super) resize: Resize<B>,
-    pub(super) read_side: Arc<ReadSide<S>>,
-    pub(super) history: Queue<HistoryRead<S>>,
+pub(super) struct ApplyWorker {
+    pub(super) applier: Applier<FjallBackends>,
+    pub(super) resize: Resize,
+    pub(super) read_side: Arc<ReadSide>,
+    pub(super) history: Queue<HistoryRead<FjallSnapshot>>,
     pub(super) observer: Arc<dyn Observer>,
     pub(super) epoch: Instant,
     pub(super) inputs: VecDeque<applier::Input>,
-    pub(super) effects: applier::io::Effects<S>,
+    pub(super) effects: applier::io::Effects<FjallSnapshot>,
     /// Physical compaction is paused until this time.
     pub(super) resume: Instant,
     /// The time of the latest turn that had inputs.
     pub(super) last_input: Instant,
     /// Replaced states that readers may still hold. Keeping them ensures that no network thread drops the last
     /// reference, which frees all keys that have been deleted since.
-    pub(super) retired: Vec<Arc<Published<S>>>,
+    pub(super) retired: Vec<Arc<Published<FjallSnapshot>>>,
 }
 
 /// How often an idle applier checks whether readers have released the retired states.
@@ -94,7 +90,7 @@ const COMPACTION_REST: u32 = 3;
 /// Physical compaction does not pause if the applier has had no input for this long.
 const IDLE_TIME: Duration = Duration::from_millis(20);
 
-impl<B: Backends<Backend: Backend<Snapshot = S>>, S> ApplyWorker<B, S> {
+impl ApplyWorker {
     /// Waits for the readers of the retired states, and returns the memory of those states to the system.
     fn free_retired(&mut self) {
         let began = Instant::now();
@@ -124,11 +120,7 @@ impl<B: Backends<Backend: Backend<Snapshot = S>>, S> ApplyWorker<B, S> {
     }
 }
 
-impl<B, S> Worker for ApplyWorker<B, S>
-where
-    B: Backends<Backend: Backend<Snapshot = S> + Send, Filling: Send> + Send,
-    S: Rows + Send + Sync + 'static,
-{
+impl Worker for ApplyWorker {
     type Item = applier::Input;
     type Output = Vec<DriverItem>;
 

@@ -9,7 +9,6 @@ use quorate_core::auth::Author;
 use quorate_core::operation::OperationResult;
 use quorate_core::raft::Role;
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::rows::Rows;
 use quorate_core::v2::{Command, Reply, Ticker};
 use quorate_member::lifecycle::Phase;
 use tracing::warn;
@@ -19,7 +18,7 @@ use crate::grpc::Server;
 
 /// Wakes the watches after each change of the v2 data, and proposes the ticks by which keys expire. It sleeps while the
 /// cluster has no v2 data, and never returns.
-pub(crate) async fn run<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>) {
+pub(crate) async fn run(api: Arc<V2>) {
     let member = &api.server.member;
     let (mut states, mut statuses) = (member.v2_changes(), member.status_changes());
     let (mut ticker, mut proposals) = (Ticker::default(), FuturesUnordered::new());
@@ -51,7 +50,7 @@ pub(crate) async fn run<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>) {
 }
 
 /// Once the member has caught up, warns if only one of the two APIs requires authentication.
-pub(crate) async fn warn_if_open<S: Rows + Send + Sync + 'static>(server: Arc<Server<S>>, is_served: bool) {
+pub(crate) async fn warn_if_open(server: Arc<Server>, is_served: bool) {
     server.member.reached(Phase::Serving).await;
     let published = server.member.published();
     if is_served && published.view.auth().is_enabled() && !published.view.v2().auth().is_enabled() {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quorate_core::rows::Rows;
 use quorate_member::status::Status;
 use quorate_member::v2::io::{Event, Step};
 use quorate_member::v2::{Body, Call, Credentials, Reply};
@@ -12,10 +11,10 @@ use crate::telemetry::activity::Activity;
 use crate::telemetry::activity::record::{Key, Kind, Op, Record, Verdict};
 
 /// Follows one call from its request to its reply.
-pub(super) struct Recorded<'a, S: Rows + Send + Sync + 'static> {
-    server: &'a Server<S>,
+pub(super) struct Recorded<'a> {
+    server: &'a Server,
     caller: &'a Caller,
-    recording: Option<Recording<'a, S>>,
+    recording: Option<Recording<'a>>,
     /// Whether the call has the correct password of its user.
     is_logged_in: bool,
 }
@@ -28,9 +27,9 @@ pub(super) struct Meter {
     key: String,
 }
 
-impl<'a, S: Rows + Send + Sync + 'static> Recorded<'a, S> {
+impl<'a> Recorded<'a> {
     /// `is_write` is whether the HTTP method can change anything, and `bytes` is the size of the request.
-    pub(super) fn start(server: &'a Server<S>, caller: &'a Caller, call: &Call, is_write: bool, bytes: usize) -> Self {
+    pub(super) fn start(server: &'a Server, caller: &'a Caller, call: &Call, is_write: bool, bytes: usize) -> Self {
         let recording = server.activity.is_observed().then(|| {
             let summary = call.summary();
             let (kind, op) = match (is_write, summary.method) {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use quorate_core::NodeId;
 use quorate_core::raft::Role;
-use quorate_core::rows::Rows;
 use quorate_core::v2::Action;
 use quorate_etcd::go::format_duration;
 use quorate_member::v2::{Reply, Report, timestamp};
@@ -53,7 +52,7 @@ impl Statistics {
     }
 }
 
-pub(super) fn page<S: Rows + Send + Sync + 'static>(report: Report, api: &V2<S>) -> Reply {
+pub(super) fn page(report: Report, api: &V2) -> Reply {
     let page = match report {
         Report::Member => member(api),
         Report::Leader if api.server.member.status().raft.role == Role::Leader => leader(api),
@@ -67,7 +66,7 @@ fn hex(id: NodeId) -> String {
     format!("{:x}", id.0)
 }
 
-fn member<S: Rows + Send + Sync + 'static>(api: &V2<S>) -> Value {
+fn member(api: &V2) -> Value {
     let (statistics, traffic) = (&api.statistics, api.server.member.traffic());
     let (leader, since) = *statistics.leader.lock().expect("no holder panics");
     let uptime = Duration::from_nanos((wall_clock() - since).max(0).cast_unsigned());
@@ -87,7 +86,7 @@ fn member<S: Rows + Send + Sync + 'static>(api: &V2<S>) -> Value {
     })
 }
 
-fn leader<S: Rows + Send + Sync + 'static>(api: &V2<S>) -> Value {
+fn leader(api: &V2) -> Value {
     let (own, traffic) = (api.server.settings.responder.member, api.server.member.traffic());
     let follower = |id: NodeId| {
         let (success, fail) = traffic.answers.get(&id).copied().unwrap_or_default();
@@ -99,7 +98,7 @@ fn leader<S: Rows + Send + Sync + 'static>(api: &V2<S>) -> Value {
     json!({ "leader": hex(own), "followers": others.map(follower).collect::<BTreeMap<_, _>>() })
 }
 
-fn store<S: Rows + Send + Sync + 'static>(api: &V2<S>) -> Value {
+fn store(api: &V2) -> Value {
     let (published, own) = (api.server.member.published(), &api.statistics);
     let mut page = json!({
         "getsSuccess": own.successful_reads.load(Ordering::Relaxed),

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use axum::body::Body;
 use futures_util::stream;
 use quorate_core::error::Error;
-use quorate_core::rows::Rows;
 use quorate_core::v2::{State, Watch, Watchers};
 use quorate_member::lifecycle::StreamKind;
 use quorate_member::v2::{WatchBody, WatchProgress};
@@ -52,15 +51,15 @@ fn wake((watch, client): (Watch, oneshot::Sender<Watch>)) {
 }
 
 /// An open watch. Dropping it cancels the watch.
-struct Open<S> {
-    api: Arc<V2<S>>,
+struct Open {
+    api: Arc<V2>,
     id: u64,
     body: WatchBody,
     meter: Meter,
     _permit: OwnedSemaphorePermit,
 }
 
-impl<S: Rows + Send + Sync + 'static> Open<S> {
+impl Open {
     /// Returns the next text, and whether more may follow.
     ///
     /// Fails if the member stops serving. The body is then aborted, because clients take a complete body for a success,
@@ -84,19 +83,19 @@ impl<S: Rows + Send + Sync + 'static> Open<S> {
     }
 }
 
-impl<S> Drop for Open<S> {
+impl Drop for Open {
     fn drop(&mut self) {
         self.api.watches.waiting().cancel(self.body.watch.path(), self.id);
     }
 }
 
 /// Returns the HTTP body of a watch, or `None` if the member has too many watches.
-pub(super) fn body<S: Rows + Send + Sync + 'static>(api: Arc<V2<S>>, body: WatchBody, meter: Meter) -> Option<Body> {
+pub(super) fn body(api: Arc<V2>, body: WatchBody, meter: Meter) -> Option<Body> {
     let watches = &api.watches;
     let permit = Arc::clone(&watches.room).try_acquire_owned().ok()?;
     let id = watches.next_id.fetch_add(1, Ordering::Relaxed);
     let open = Open { api, id, body, meter, _permit: permit };
-    Some(Body::from_stream(stream::unfold(Some(open), async |open: Option<Open<S>>| {
+    Some(Body::from_stream(stream::unfold(Some(open), async |open: Option<Open>| {
         let mut open = open?;
         match open.next().await.inspect(|(text, _)| open.meter.count(text)) {
             Ok((text, continues)) => (!text.is_empty()).then(|| (Ok(text), continues.then_some(open))),

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use quorate_core::NodeId;
-use quorate_core::rows::Rows;
 use quorate_etcd::adapter::io::Input;
 use quorate_etcd::peer::http::{self, header, path};
 use quorate_etcd::peer::{Message, Question, frames};
@@ -54,7 +53,7 @@ impl Link {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Transport<S> {
+impl Transport {
     /// Queues `message` for its receiver, or drops it if too much is queued.
     pub(super) fn send(&self, message: &Message) {
         let (link, metrics) = (self.link(NodeId(message.to)), &self.server.metrics);

@@ -18,7 +18,6 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, post};
 use futures_util::stream;
 use quorate_core::NodeId;
-use quorate_core::rows::Rows;
 use quorate_etcd::adapter::io::Input;
 use quorate_etcd::adapter::is_left_behind;
 use quorate_etcd::peer::frames;
@@ -54,7 +53,7 @@ enum Stream {
     Appends,
 }
 
-impl<S: Rows + Send + Sync + 'static> Transport<S> {
+impl Transport {
     /// Returns the routes, to be merged with [`crate::peer::router`].
     pub(crate) fn routes(self: &Arc<Self>) -> Router {
         let stream = |stream| {

@@ -14,7 +14,6 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quorate_core::replica::{ChunkAck, SnapshotChunk, SnapshotId};
-use quorate_core::rows::Rows;
 use quorate_core::{BootId, NodeId};
 use quorate_etcd::adapter::io::Input;
 use quorate_etcd::peer::{Message, frames};
@@ -105,7 +104,7 @@ impl Drop for Spool {
     }
 }
 
-impl<S: Rows + Send + Sync + 'static> Transport<S> {
+impl Transport {
     /// Receives and installs the snapshot in `body`.
     pub(super) async fn receive_snapshot(&self, from: NodeId, body: Body) -> Result<(), TransferError> {
         // The spool file would take the space for which a member that has stepped aside is waiting.
