@@ -2,7 +2,7 @@
 # Archives three members to a real S3 server, kills leaders and that server under load, destroys all members, and restores.
 #   ci/faults/archive.sh [--storage seaweedfs|minio] [--seed N] [--rounds N]
 #   ci/faults/archive.sh providers [WORD]    tests the rules of providers on a mock instead, or those that contain WORD
-#   ci/faults/archive.sh upgrade [RELEASE]   upgrades members of a release with an archive, and rolls them back
+#   ci/faults/archive.sh upgrade [LEVEL...]  upgrades members of the last release with an archive, and rolls them back
 # The test runs with a cleared environment, in a network that has only loopback, so it cannot find real credentials or
 # reach a real bucket. All servers stop when the script does.
 set -euo pipefail
@@ -13,7 +13,7 @@ need quorate quoratectl namespaces
 script=ci/faults/archive.py
 case $* in
   providers*) script=ci/faults/archive_providers.py; shift; need openssl ;;
-  upgrade*) script=ci/faults/archive_upgrade.py release=${2:-$(ci/lib/releases.py last)}; need "release-$release"; set -- "$target/releases/quorate-$release" ;;
+  upgrade*) script=ci/faults/archive_upgrade.py; need last-release; set -- "$target/releases/quorate-$(ci/lib/releases.py last)" "${@:2}" ;;
   *minio*) need minio curl ;;
   *) need seaweedfs curl age ;;
 esac

@@ -42,12 +42,13 @@ class Write:
 
 
 class Load:
-    """Makes one write at a time in a new cluster. Each write creates one revision, and is retried until it is answered."""
+    """Makes one write at a time. Each write creates one revision, and is retried until it is answered."""
 
     def __init__(self, cluster: LocalCluster, seed: int) -> None:
         self.cluster, self.rng = cluster, random.Random(seed)
         self.writes: dict[int, Write] = {}
-        self.acknowledged_revision = 1
+        self.first_revision, self.first_state = cluster.members[0].revision(), read_state(cluster.members[0])
+        self.acknowledged_revision = self.first_revision
         # Hold this lock to pause between two writes.
         self.pause = threading.Lock()
         self.stopping = threading.Event()
@@ -85,8 +86,8 @@ class Load:
         self.thread.join(2 * CALL_TIMEOUT)
 
     def state_at(self, revision: int) -> State:
-        state: State = {}
-        for current in range(2, revision + 1):
+        state = dict(self.first_state)
+        for current in range(self.first_revision + 1, revision + 1):
             write, state[COUNTER] = self.writes[current], ("", current)
             if write.value:
                 state[write.key] = (write.value, current)

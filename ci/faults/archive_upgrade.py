@@ -1,63 +1,96 @@
-"""Upgrades and rolls back three members of a release under load, and then finalizes. The archive must have no gap.
+"""Upgrades and rolls back three members of the last release under load. No write may be lost, also in the archive.
 
-Usage: ci/faults/archive.sh upgrade [RELEASE]
+Usage: ci/faults/archive.sh upgrade [LEVEL...]
+The clusters begin at the feature levels 4, 8 and 9, or at those that are given.
 """
 
 import json
 import os
+import shutil
 import sys
 from pathlib import Path
 from signal import SIGKILL, SIGTERM
 
-from archive_load import Load, read_export
-from local_cluster import LocalCluster, quoratectl
+from archive_load import Load, read_export, read_state
+from local_cluster import LocalCluster, Member, quoratectl
 from polling import wait
 
 TMP = Path(os.environ["TMPDIR"])
 ARCHIVE = TMP / "archive"
-OLD = [sys.argv[1], f"--archive={ARCHIVE}"]
-NEW = [os.environ["QUORATE_BIN"], f"--archive={ARCHIVE}", "--archive-interval=100ms"]
+FLAGS = [f"--archive={ARCHIVE}", "--election-timeout=3000"]
+OLD = [sys.argv[1], *FLAGS]
+NEW = [os.environ["QUORATE_BIN"], *FLAGS, "--archive-interval=100ms"]
+# A leader of the new build raises a lower level to this one.
+BASELINE = 9
+# The samples of earlier releases, by their feature levels. A new cluster has the level of the last release.
+SAMPLES = {4: "format-1-1f126044", 8: "format-2-0d62be27"}
 
 
-def roll(cluster: LocalCluster, load: Load, program: list[str], signal: int, leader_first: bool) -> None:
-    """Restarts each member with `program`, and then checks the archive."""
-    first = load.acknowledged_revision
-    for member in sorted(cluster.members, key=lambda it: it.metric("etcd_server_is_leader"), reverse=leader_first):
+def leader_last(cluster: LocalCluster) -> list[Member]:
+    return sorted(cluster.members, key=lambda it: it.metric("etcd_server_is_leader"))
+
+
+def leader_first(cluster: LocalCluster) -> list[Member]:
+    return leader_last(cluster)[::-1]
+
+
+def roll(load: Load, members: list[Member], program: list[str], signal: int) -> None:
+    """Restarts `members` with `program`, and then checks the data of all members and the archive."""
+    cluster, first = load.cluster, load.acknowledged_revision
+    for member in members:
         member.stop(signal)
         member.start(program, variables={})
         wait(f"{member.name} serves", member.revision)
         load.wait_for_writes(30)
         cluster.wait_until_archived(load.acknowledged_revision)
-    last = load.acknowledged_revision
+    with load.pause:
+        last = load.acknowledged_revision
+        for member in cluster.members:
+            assert read_state(member) == load.state_at(last), f"{member.name} has wrong data"
+        cluster.assert_same_data()
     cluster.wait_until_archived(last)
     (timeline,) = json.loads(quoratectl("archive", "verify", ARCHIVE, "-w", "json"))["timelines"]
-    assert [base["revision"] for base in timeline["bases"]] == [1], f"the first base was not continued: {timeline}"
-    for revision in (first // 2 + 1, (first + last) // 2, last):
+    bases = [base["revision"] for base in timeline["bases"]]
+    assert bases == [load.first_revision], f"the first base was not continued: {timeline}"
+    for revision in ((load.first_revision + first) // 2, (first + last) // 2, last):
         quoratectl("archive", "export", ARCHIVE, TMP / "exported.db", f"--revision={revision}")
         assert read_export(TMP / "exported.db") == (revision, load.state_at(revision)), f"revision {revision} is wrong"
         (TMP / "exported.db").unlink()
     print(f"ok: after the {'upgrade' if program == NEW else 'rollback'}, the first base leads to revision {last}")
 
 
-def main() -> None:
-    with LocalCluster(TMP / "member", 3, 2379) as cluster:
+def upgrade_from(level: int) -> None:
+    print(f"The cluster begins at feature level {level}.")
+    cluster = LocalCluster.from_sample(SAMPLES[level], TMP) if level < BASELINE else LocalCluster(TMP / "m", 3, 3810)
+    with cluster:
         for member in cluster.members:
             member.start(OLD, variables={})
-        cluster.wait_until_archived(1)
+        wait("all members serve", lambda: all(member.revision() for member in cluster.members))
+        cluster.wait_until_archived(cluster.members[0].revision())
         load = Load(cluster, 0)
         load.wait_for_writes(100)
-        roll(cluster, load, NEW, SIGTERM, leader_first=False)
+        # The level stays while the leader is old, so the followers return to the old build in data format 2.
+        followers = leader_last(cluster)[:-1]
+        for program in (NEW, OLD):
+            roll(load, followers, program, SIGKILL)
+            assert [it.metric("quorate_data_format") for it in followers] == [2, 2]
+            assert cluster.feature_level() == level
+        roll(load, leader_last(cluster), NEW, SIGTERM)
+        wait("the leader raises the level", lambda: cluster.feature_level() == BASELINE)
         segments = list(ARCHIVE.glob("*/log/*"))
         wait("merged segments replace small ones", lambda: not all(map(Path.exists, segments)), 3, 300)
-        roll(cluster, load, OLD, SIGTERM, leader_first=False)
-        roll(cluster, load, NEW, SIGKILL, leader_first=True)
-        roll(cluster, load, OLD, SIGTERM, leader_first=True)
-        roll(cluster, load, NEW, SIGTERM, leader_first=True)
-        wait("the upgrade is finalized", lambda: quoratectl("upgrade", "finalize", succeeds=None))
-        wait("the cluster has a policy", lambda: "Its retention is 7d" in quoratectl("doctor", succeeds=None))
-        roll(cluster, load, NEW, SIGKILL, leader_first=True)
+        roll(load, leader_last(cluster), OLD, SIGTERM)
+        roll(load, leader_first(cluster), NEW, SIGKILL)
+        roll(load, leader_first(cluster), OLD, SIGTERM)
+        roll(load, leader_first(cluster), NEW, SIGTERM)
+        endpoint = f"--endpoints={cluster.members[0].url}"
+        wait("the upgrade is finalized", lambda: quoratectl(endpoint, "upgrade", "finalize", succeeds=None))
+        wait("there is a policy", lambda: "Its retention is 7d" in quoratectl(endpoint, "doctor", succeeds=None))
+        roll(load, leader_first(cluster), NEW, SIGKILL)
         load.stop()
+    shutil.rmtree(ARCHIVE)
 
 
 if __name__ == "__main__":
-    main()
+    for argument in sys.argv[2:] or [*SAMPLES, BASELINE]:
+        upgrade_from(int(argument))

@@ -2,8 +2,7 @@
 """Fills the disks of three real members. No member may exit, and each must return without an operator.
 
 Run it under `unshare -rmn`, because it mounts file systems and uses fixed ports.
-QUORATE_BIN and QUORATECTL_BIN name the programs, FORMAT_1_BIN the server of release 1f126044, and ETCD_DIR the
-directory with etcd and etcdctl.
+QUORATE_BIN and QUORATECTL_BIN name the programs, and ETCD_DIR the directory with etcd and etcdctl.
 """
 
 import argparse
@@ -25,7 +24,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
 from launcher import spawn
-from local_cluster import LocalCluster, Member, encode, quoratectl
+from local_cluster import SAMPLES, LocalCluster, Member, encode, quoratectl
 from polling import TIMEOUT, wait
 
 MIB = 1 << 20
@@ -251,54 +250,48 @@ def rebuild(cluster: LocalCluster) -> None:
             wait_until_well(cluster.members)
             wait("the alarm is cleared", lambda: not other.call("maintenance/alarm", {}).get("alarms"))
             assert not any(it.exists() for it in former) and list(small.data.glob("member/**/*damaged*")) == [evidence]
-            assert_same_data(cluster)
-
-
-def assert_same_data(cluster: LocalCluster) -> None:
-    hashes = {it.call("maintenance/hashkv", {"revision": it.revision()})["hash"] for it in cluster.members}
-    assert len(hashes) == 1, "the members differ"
-
-
-def signal_during_copy(member: Member, number: int) -> None:
-    """Sends a signal as soon as the member writes compressed tables. The whole conversion takes less than a second."""
-    deadline = time.monotonic() + TIMEOUT
-    while time.monotonic() < deadline:
-        with contextlib.suppress(FileNotFoundError):
-            if any(table.stat().st_size for table in member.data.glob("member/kv/*/keyspaces/2/tables/*")):
-                assert member.process
-                member.process.send_signal(number)
-                return
-        time.sleep(0.002)
-    raise AssertionError("the conversion has not begun")
+            cluster.assert_same_data()
 
 
 def conversion(cluster: LocalCluster) -> None:
-    first, second, third = cluster.members
+    """Starts a single member of data format 1 without room, on a disk that fills meanwhile, and after a kill."""
     cluster.kill()
-    for member in cluster.members:
-        shutil.rmtree(member.data / "member")
-        member.start([os.environ["FORMAT_1_BIN"]], *FLAGS, variables={})
-    wait("there is a leader", lambda: put(first))
-    grow(first, 80)
-    cluster.kill()
+    (member,) = cluster.members = cluster.members[:1]
+    shutil.rmtree(member.data / "member")
+    sample = SAMPLES / "format-1-1f126044/one-merged.tar.xz"
+    subprocess.run(["tar", "-xf", sample, "--strip-components=1", "-C", member.data], check=True)
+
+    def wait_for_format(expected: int) -> None:
+        wait("the member reports its format", lambda: member.metric("quorate_data_format"))
+        assert member.metric("quorate_data_format") == expected
+
+    def start() -> None:
+        member.start([os.environ["QUORATE_BIN"]], *FLAGS, variables={})
+
+    with filled(member, FULL_MIB):
+        start()
+        wait_for_format(1)
+    wait_until_well([member])
+    grow(member, 80)
+    wait("the rows are flushed", lambda: put(member) and member.metric("quorate_disk_table_bytes") > 80 * MIB)
+    request = {"revision": member.revision()}
+    expected = member.call("maintenance/hashkv", request)["hash"]
+    member.kill()
+
+    start()
+    member.signal_during_conversion(signal.SIGSTOP)
+    with filled(member, 0):
+        member.signal(signal.SIGCONT)
+        wait_for_format(1)
+        assert not any(member.data.glob("member/kv/*/keyspaces/2")), "the copy is not deleted"
+    member.kill()
+
+    start()
+    member.signal_during_conversion(signal.SIGKILL)
+    member.kill()
     cluster.start(*FLAGS)
-    with filled(first, FULL_MIB):
-        wait("the member steps aside", lambda: is_aside(first))
-        quoratectl("--endpoints", second.url, "upgrade", "finalize")
-        wait("the others convert", lambda: all(it.metric("quorate_data_format") == 2 for it in (second, third)))
-        assert first.metric("quorate_data_format") == 1, "a member has converted without room"
-    signal_during_copy(first, signal.SIGSTOP)
-    with filled(first, 0):
-        assert first.process
-        first.process.send_signal(signal.SIGCONT)
-        wait("the copy is deleted", lambda: shutil.disk_usage(first.data).free > 0 and is_aside(first))
-        assert first.metric("quorate_data_format") == 1, "the conversion has finished on a full disk"
-        wait("the others accept puts", lambda: put(second))
-    signal_during_copy(first, signal.SIGKILL)
-    first.kill()
-    cluster.start(*FLAGS)
-    wait("the last member converts", lambda: first.metric("quorate_data_format") == 2)
-    assert_same_data(cluster)
+    wait_for_format(2)
+    assert member.call("maintenance/hashkv", request)["hash"] == expected
 
 
 def main() -> None:

@@ -13,6 +13,8 @@ from typing import Any, Self
 import launcher
 from polling import TIMEOUT, wait
 
+SAMPLES = Path(__file__).resolve().parents[2] / "node/tests/released"
+
 
 def encode(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
@@ -51,6 +53,12 @@ class Member(launcher.Member):
         self.check_running()
         return float(dict(line.rsplit(" ", 1) for line in self.fetch("/metrics").splitlines() if " " in line)[name])
 
+    def signal_during_conversion(self, number: int) -> None:
+        """Sends a signal as soon as the member writes compressed tables. A whole conversion can take under a second."""
+        tables = "member/kv/*/keyspaces/2/tables/*"
+        wait("the conversion has begun", lambda: any(it.stat().st_size for it in self.data.glob(tables)), 0.002)
+        self.signal(number)
+
     def revision(self) -> int:
         self.check_running()
         return int(self.call("kv/range", {"key": encode("any")})["header"]["revision"])
@@ -62,6 +70,15 @@ class LocalCluster:
     def __init__(self, stem: Path, size: int, port: int) -> None:
         self.members = [Member(Path(f"{stem}-{n}"), port + 2 * n) for n in range(size)]
         launcher.form_cluster(self.members)
+
+    @classmethod
+    def from_sample(cls, sample: str, directory: Path) -> Self:
+        """Unpacks the three members of a release's sample into `directory`. Their data records their names and ports."""
+        subprocess.run(["tar", "-xf", SAMPLES / sample / "three.tar.xz", "-C", directory], check=True)
+        cluster = cls(directory, 0, 0)
+        cluster.members = [Member(directory / f"m{n}", 3800 + 10 * n) for n in (1, 2, 3)]
+        launcher.form_cluster(cluster.members)
+        return cluster
 
     def __enter__(self) -> Self:
         return self
@@ -86,6 +103,16 @@ class LocalCluster:
     def kill(self) -> None:
         for member in self.members:
             member.kill()
+
+    def feature_level(self) -> int:
+        """Returns the cluster's feature level."""
+        status = json.loads(quoratectl("--endpoints", self.members[0].url, "status", "-w", "json", succeeds=None))
+        pending = status.get("pending_upgrade")
+        return int(pending["from"] if pending else min(member["feature_level"] for member in status["members"]))
+
+    def assert_same_data(self) -> None:
+        hashes = {it.call("maintenance/hashkv", {"revision": it.revision()})["hash"] for it in self.members}
+        assert len(hashes) == 1, "the members differ"
 
     def highest(self, metric: str) -> float:
         return max(member.metric(metric) for member in self.members if member.process)

@@ -40,7 +40,6 @@ need() {
       quorate-sim) program SIM_BIN quorate-sim ;;
       quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
       last-release) released_server "$(ci/lib/releases.py last)" ;;
-      release-*) released_server "${name#release-}" ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
       go-bugs | go-cache | go-load | go-lifecycle | go-service | go-reported) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
       go-libraries)
@@ -177,7 +176,7 @@ build_program() {
   cargo build --locked --profile "$profile" "${settings[@]}" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
 }
 
-# released_server COMMIT: builds the server of an earlier release from the Git history, as releases/quorate-COMMIT.
+# released_server COMMIT: builds the server of the last release from the Git history, as releases/quorate-COMMIT.
 released_server() {
   local source=$target/releases/source profile=release
   [ ! -x "$target/releases/quorate-$1" ] || return 0
