@@ -29,12 +29,12 @@ fn hit<'a>(log: &'a str, name: &str) -> Vec<&'a str> {
 #[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
 fn roles_name_the_members_that_have_them() {
     let text = "set members=5\nset admins=0\nset late-start=off\nset fault-classes=none\n\
-                0s prioritize member=m4 priority=0\n2s transfer member=m4\n4s partition member=leader span=4s\n\
+                2s transfer member=follower\n4s partition member=leader span=4s\n\
                 5s power member=follower,follower\n5.5s wall-clock member=same";
     let log = log("roles", text);
-    let powered = hit(&log, "power");
-    assert_eq!(hit(&log, "partition"), ["m4"], "{log}");
-    assert!(powered.len() == 2 && powered[0] != powered[1] && !powered.contains(&"m4"), "{log}");
+    let (leader, powered) = (hit(&log, "transfer")[0], hit(&log, "power"));
+    assert_eq!(hit(&log, "partition"), [leader], "{log}");
+    assert!(powered.len() == 2 && powered[0] != powered[1] && !powered.contains(&leader), "{log}");
     assert_eq!(hit(&log, "wall-clock"), powered[..1], "{log}");
     assert!(!log.contains("skipped") && !log.contains("did not happen"), "{log}");
 }

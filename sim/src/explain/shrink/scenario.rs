@@ -170,9 +170,12 @@ impl Search<'_> {
     fn drop_settings(&mut self, lines: &[String], needed: u64) {
         let mut candidate = self.scenario();
         candidate.settings.retain(|line| !lines.contains(line));
-        let opens = (1..=2 * OTHER_SEEDS).all(|offset| self.read(&candidate, offset).is_some());
-        if opens
-            && let Some(failure) = self.own_failure(&candidate)
+        // Other seeds must still be able to read the file, for example because they have the members that it names.
+        let opens = |search: &Self, offset| {
+            search.read(&candidate, offset).is_some() || search.read(&search.scenario(), offset).is_none()
+        };
+        if let Some(failure) = self.own_failure(&candidate)
+            && (1..=2 * OTHER_SEEDS).all(|offset| opens(self, offset))
             && (self.count_failures(&failure.0, needed, needed) >= needed || self.is_over())
         {
             self.adopt(failure);

@@ -5,9 +5,8 @@ use std::str::FromStr;
 
 use super::file::Span;
 use super::{Fault, ScheduledFault};
-use crate::devices::name::Name;
+use crate::devices::name::{MACHINES_MAX, Name};
 use crate::devices::time::Nanos;
-use crate::plan::swarm::MACHINES_MAX;
 use crate::plan::words::words;
 
 words! {

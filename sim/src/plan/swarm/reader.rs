@@ -25,7 +25,7 @@ const FAULT_SPAN_MAX: Nanos = 60 * SECOND;
 
 /// The settings that the election timeout must exceed, each by a factor. A healthy cluster would otherwise lose its leader.
 const BELOW_ELECTION: [(&str, u64); 4] =
-    [("heartbeat", 5), ("sync-latency", 30), ("network-delay", 20), ("network-jitter", 10)];
+    [("heartbeat", 5), ("sync-latency", 30), ("network-delay", 20), ("network-jitter", 5)];
 
 impl Setup {
     /// Reads a schedule file for `seed`. A setting that the file omits comes from `choices`, or else from the seed. Also

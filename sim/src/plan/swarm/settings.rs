@@ -5,7 +5,8 @@
 use std::ops::RangeInclusive;
 
 use super::parts::Part;
-use super::{DURATION_MAX, MACHINES_MAX, Setup};
+use super::{DURATION_MAX, Setup};
+use crate::devices::name::MACHINES_MAX;
 use crate::devices::time::{MICRO, MILLI, SECOND, format_span, parse_span};
 
 /// The prefix of the name of each threshold.
