@@ -384,6 +384,12 @@ impl WatchHub {
         Counts { streams: self.streams.len(), watchers: self.watchers.len(), lagging: self.lagging.len() }
     }
 
+    /// Returns the hub's copies of the store's revision and of its compacted revision.
+    #[must_use]
+    pub fn revisions(&self) -> (Revision, Revision) {
+        (self.revision, self.compacted)
+    }
+
     fn published(
         &mut self,
         revision: Revision,

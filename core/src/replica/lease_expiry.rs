@@ -16,6 +16,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::request::Lease;
 use crate::store::{LeaseChange, LeaseRecord};
 use crate::{Instant, LeaseId, Ttl};
 
@@ -236,6 +237,15 @@ impl LeaseExpiry {
         self.leases.get(&id).map(|timer| timer.expiry).filter(|expiry| self.expiries.contains(&(*expiry, id)))
     }
 
+    /// Returns the leases as the store should have them.
+    pub(super) fn records(&self) -> impl ExactSizeIterator<Item = LeaseRecord> {
+        let record = |(&id, timer): (&LeaseId, &Timer)| LeaseRecord {
+            lease: Lease { id, ttl: timer.ttl },
+            remaining: timer.checkpointed,
+        };
+        self.leases.iter().map(record)
+    }
+
     /// Returns the lease's granted TTL, or `None` if the lease does not exist.
     #[must_use]
     pub fn granted_ttl(&self, id: LeaseId) -> Option<Ttl> {
@@ -395,7 +405,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::request::Lease;
 
     const GRACE: Duration = Duration::from_secs(1);
     const INTERVAL: Duration = Duration::from_secs(20);

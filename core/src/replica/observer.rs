@@ -5,7 +5,9 @@ use core::fmt::Debug;
 use core::panic::{RefUnwindSafe, UnwindSafe};
 
 use super::{Replica, io};
-use crate::{Instant, LeaseId, LogIndex, NodeId, raft};
+use crate::request::Alarm;
+use crate::store::{LeaseRecord, Members};
+use crate::{FeatureLevel, Instant, LeaseId, LogIndex, NodeId, Revision, raft};
 
 /// The start or the end of a step. A step of the replica contains any number of steps of Raft.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +42,19 @@ pub enum Observation<'a> {
     LeaderStreamOpened,
 }
 
+/// A replica's copies of the applied state, apart from the [leases](Replica::lease_records).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Copies<'a> {
+    /// The store's revision.
+    pub revision: Revision,
+    /// The cluster's feature level.
+    pub level: FeatureLevel,
+    /// The active alarms.
+    pub alarms: &'a [Alarm],
+    /// The member records.
+    pub members: &'a Members,
+}
+
 /// Receives the steps of one replica, and cannot influence them.
 pub trait Observer: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     /// Handles an observation at time `now` of the member's clock.
@@ -66,6 +81,18 @@ impl Replica {
     #[must_use]
     pub fn lease_timer(&self, id: LeaseId) -> Option<Instant> {
         self.leases.expiry.timer(id)
+    }
+
+    /// Returns the leases in the table of timers, in the order of their IDs.
+    pub fn lease_records(&self) -> impl ExactSizeIterator<Item = LeaseRecord> {
+        self.leases.expiry.records()
+    }
+
+    /// Returns this member's copies of the state at [`Replica::applied_index`].
+    #[must_use]
+    pub fn copies(&self) -> Copies<'_> {
+        let (level, alarms) = (self.level.active(), self.exclusion.alarms());
+        Copies { revision: self.revision, level, alarms, members: &self.membership.records }
     }
 
     pub(super) fn notify(&mut self, observation: Observation<'_>) {
