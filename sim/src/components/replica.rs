@@ -4,6 +4,7 @@ use super::Body::{Plain, Seed};
 use super::Test;
 
 mod bottleneck;
+mod causes;
 mod compaction;
 mod eviction;
 mod health;
@@ -52,6 +53,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/index-limit": policy => Plain(memory::outgrow),
     /// A member without room for two copies is rebuilt once, and only while the others are healthy and the store fits.
     "protocol/rebuild" => Plain(rebuild::second_failure),
+    /// A short disk, a large index and a hung applier overlap, and the effect of each lasts as long as its cause.
+    "protocol/several-causes" => Plain(causes::overlap),
     /// A member takes no snapshot whose index would not fit.
     "protocol/large-snapshot": policy => Plain(memory::refuse_snapshot),
     /// A chunk is repeated only after a probe has overtaken it.
@@ -80,7 +83,7 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/priority": policy => Plain(priority::order),
     /// A member with a priority waits twice as long after each failure, until it has led for ten minutes.
     "protocol/probation": policy => Plain(priority::probation),
-    /// A member that hangs, flaps or misses a link does not lead, whatever its priority is.
+    /// A member that hangs, flaps, misses a link or lacks room does not lead, whatever its priority is.
     "protocol/sick-favourite": policy => Plain(priority::health),
     /// An offer to lead that arrives after its leader has been replaced causes no handover.
     "protocol/late-volunteer": policy => Plain(priority::late_volunteer),

@@ -4,6 +4,7 @@ use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::raft::Body;
 use quorate_core::replica::io::{Input, Output, Request};
+use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::request::{Alarm, AlarmKind, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, Instant, NodeId, RequestId};
@@ -43,9 +44,10 @@ fn raised(cluster: &Cluster) -> Vec<Alarm> {
     alarms.filter(|it| *it != NO_SPACE).collect()
 }
 
-/// Defective members are excluded one at a time, once each, and only while the others form a quorum.
+/// Defective members are excluded one at a time, once each, and only while the others form a quorum. Their defects
+/// may differ, and their disks may be short too.
 pub(super) fn exclude(rng: &mut Rng) -> Outcome {
-    let (size, defect) = (one_of(rng, &[3, 5]), one_of(rng, &[Diverged, Damaged, Lost]));
+    let size = one_of(rng, &[3, 5]);
     let mut cluster = Cluster::elect(size, SECOND, rng, |_, _| {});
     if rng.chance(1, 2) {
         cluster.submit(ONE, Command::RaiseAlarm(NO_SPACE));
@@ -56,9 +58,13 @@ pub(super) fn exclude(rng: &mut Rng) -> Outcome {
     }
     let mut waiting_puts = Vec::new();
     for member in minority.map(NodeId) {
+        let defect = one_of(rng, &[Diverged, Damaged, Lost]);
         inflict(&mut cluster, member, defect);
+        let room = one_of(rng, &[Room::Enough, Room::Short]);
+        cluster.step(member, Input::DiskMeasured(Measurement { room, ..Measurement::default() }));
         cluster[member].loses = FORWARDS;
-        waiting_puts.push((Alarm::excluding(member, Incarnation(member.0)), cluster.request(member, command(put(1)))));
+        let put = cluster.request(member, command(put(1)));
+        waiting_puts.push((Alarm::excluding(member, Incarnation(member.0)), put, defect));
     }
     cluster.submit(ONE, put(1));
     if lacks_quorum {
@@ -73,8 +79,8 @@ pub(super) fn exclude(rng: &mut Rng) -> Outcome {
         cluster.run(6 * SECOND / 5);
         cluster.resume(ONE);
         let alarms = raised(&cluster);
-        same!("the number of exclusions for {defect:?}", alarms.len(), round + 1);
-        let &(alarm, put) =
+        same!("the number of exclusions for {waiting_puts:?}", alarms.len(), round + 1);
+        let &(alarm, put, defect) =
             waiting_puts.iter().find(|it| it.0 == alarms[round]).ok_or("an intact member is excluded")?;
         serves_nobody(&mut cluster, alarm.member, put, defect)?;
         if round == 0 && defect != Lost && size == 5 && rng.chance(1, 2) {
@@ -101,13 +107,16 @@ fn serves_nobody(cluster: &mut Cluster, member: NodeId, waiting_put: RequestId, 
     Ok(())
 }
 
-/// A snapshot repairs each defect that the leader has not heard of, and no exclusion follows.
+/// A snapshot repairs the defects that the leader has not heard of, also two at once, and no exclusion follows.
 pub(super) fn repair(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
     for _ in 0..3 {
         let defect = one_of(rng, &[Diverged, Damaged, Lost, Fenced]);
         cluster[THREE].journal.clear();
         suffer_unnoticed(&mut cluster, defect)?;
+        if rng.chance(1, 2) {
+            inflict(&mut cluster, THREE, one_of(rng, &[Damaged, Fenced]));
+        }
         cluster.send_snapshot(THREE)?;
         cluster[THREE].loses = NOTHING;
         for leader in [ONE, THREE, ONE] {

@@ -3,6 +3,7 @@
 use quorate_core::NodeId;
 use quorate_core::raft::succession::Streams;
 use quorate_core::replica::io::{Input, Output};
+use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::replica::{HandoverReason, PeerMessage};
 use quorate_core::rng::Rng;
 
@@ -10,6 +11,7 @@ use super::steps::{ONE, THREE, TWO, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::SECOND;
 use crate::components::in_memory::replica::{APPLIES, Cluster};
+use crate::plan::draw::one_of;
 
 /// Gives a member that has just started its priority, and opens its streams.
 fn prefer(cluster: &mut Cluster, at: NodeId, priority: u64) {
@@ -75,35 +77,57 @@ pub(super) fn order(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
-/// A member that hangs, flaps or misses a link does not lead until it has recovered.
+/// A reason why member 2 must not lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Disk,
+    Applier,
+    Flapping,
+    Link,
+    AllLinks,
+    ShortDisk,
+}
+
+/// Gives member 2 exactly these faults, apart from flapping.
+fn impair(cluster: &mut Cluster, faults: &[Fault]) {
+    let has = |fault| faults.contains(&fault);
+    if has(Fault::Disk) {
+        cluster[TWO].slow_disk = true;
+    } else {
+        cluster.resume_disk(TWO);
+    }
+    if has(Fault::Applier) {
+        cluster[TWO].holds = APPLIES;
+    } else {
+        cluster.resume(TWO);
+    }
+    for (peer, is_dead) in [(ONE, has(Fault::AllLinks)), (THREE, has(Fault::AllLinks) || has(Fault::Link))] {
+        cluster.step(TWO, Input::Streams { peer, streams: if is_dead { Streams::DEAD } else { Streams::OPEN } });
+    }
+    let room = if has(Fault::ShortDisk) { Room::Short } else { Room::Enough };
+    cluster.step(TWO, Input::DiskMeasured(Measurement { room, ..Measurement::default() }));
+}
+
+/// A member that hangs, flaps, misses a link or lacks room does not lead until it has recovered from each of its faults.
 pub(super) fn health(rng: &mut Rng) -> Outcome {
-    for fault in ["disk", "applier", "flapping", "link", "all links"] {
+    use Fault::{AllLinks, Applier, Disk, Flapping, Link, ShortDisk};
+    const FAULTS: [Fault; 6] = [Disk, Applier, Flapping, Link, AllLinks, ShortDisk];
+    for last in FAULTS {
         let mut cluster = Cluster::elect(3, SECOND, rng, |_, _| {});
         prefer(&mut cluster, TWO, 1);
-        match fault {
-            "disk" => cluster[TWO].slow_disk = true,
-            "applier" => cluster[TWO].holds = APPLIES,
-            "link" => cluster.step(TWO, Input::Streams { peer: THREE, streams: Streams::DEAD }),
-            "all links" => {
-                for peer in [ONE, THREE] {
-                    cluster.step(TWO, Input::Streams { peer, streams: Streams::DEAD });
-                }
-            }
-            _ => {}
-        }
-        for _ in 0..2 {
+        let both = [last, one_of(rng, &FAULTS)];
+        for faults in [&both[..], &[last], &[last]] {
+            impair(&mut cluster, faults);
             cluster.submit(ONE, put(1));
             cluster.run(15 * SECOND);
-            cluster.cut_off.extend((fault == "flapping").then_some(TWO));
+            cluster.cut_off.extend(faults.contains(&Flapping).then_some(TWO));
             cluster.run(4 * SECOND);
             cluster.cut_off.clear();
         }
-        same!("the handover to a member with the fault {fault}", cluster[ONE].replica.last_handover(), None);
-        cluster.resume_disk(TWO);
-        cluster.resume(TWO);
-        prefer(&mut cluster, TWO, 1);
+        same!("the handover to a member with {both:?}", cluster[ONE].replica.last_handover(), None);
+        impair(&mut cluster, &[]);
         cluster.run(25 * SECOND);
-        same!("the leader after the fault {fault}", cluster.leader(), TWO);
+        same!("the leader after {both:?}", cluster.leader(), TWO);
     }
     Ok(())
 }

@@ -33,7 +33,8 @@ enum Trouble {
 struct Site {
     cluster: Cluster,
     store_mib: u64,
-    trouble: Option<Trouble>,
+    /// The troubles that last.
+    troubles: Vec<Trouble>,
     rebuilds: u64,
 }
 
@@ -42,12 +43,12 @@ impl Site {
         let store_mib = match (id, self.rebuilds) {
             (THREE, 0) => OLD_STORE_MIB,
             (THREE, _) if self.cluster[id].store.view().keys() == 0 => 0,
-            _ if self.trouble == Some(Trouble::Growth) && self.rebuilds == 0 => SMALL_DISK_MIB - MARGIN_MIB + 1,
+            _ if self.troubles.contains(&Trouble::Growth) && self.rebuilds == 0 => SMALL_DISK_MIB - MARGIN_MIB + 1,
             _ => self.store_mib,
         };
         let (room, free_mib) = match id {
             THREE => (Room::Enough, SMALL_DISK_MIB - store_mib),
-            _ if self.trouble == Some(Trouble::Short(id)) => (Room::Short, MARGIN_MIB - 1),
+            _ if self.troubles.contains(&Trouble::Short(id)) => (Room::Short, MARGIN_MIB - 1),
             _ => (Room::Enough, AMPLE_DISK_MIB),
         };
         Measurement {
@@ -62,6 +63,8 @@ impl Site {
 
     /// Measures the disks every 100 ms. Member 3 asks about its exclusion once per second, as its driver does.
     fn run(&mut self, steps: u64) {
+        let is_cut_off = |id: &NodeId| self.troubles.contains(&Trouble::CutOff(*id));
+        self.cluster.cut_off = [ONE, TWO].into_iter().filter(is_cut_off).collect();
         for step in 1..=steps {
             for id in [ONE, TWO, THREE] {
                 self.cluster.step(id, Input::DiskMeasured(self.measurement(id)));
@@ -79,10 +82,17 @@ impl Site {
     }
 }
 
-/// Member 3 needs a snapshot that does not fit beside its store. A second failure begins at any stage of its way back.
+fn draw_trouble(rng: &mut Rng) -> Trouble {
+    let other = one_of(rng, &[ONE, TWO]);
+    let restart = Trouble::Restart(one_of(rng, &[other, THREE]));
+    one_of(rng, &[Trouble::CutOff(other), Trouble::Short(other), restart, Trouble::Growth])
+}
+
+/// Member 3 needs a snapshot that does not fit beside its store. Further failures begin at any stage of its way
+/// back, and end one at a time.
 pub(super) fn second_failure(rng: &mut Rng) -> Outcome {
     let cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
-    let mut site = Site { cluster, store_mib: 200 + rng.below(170), trouble: None, rebuilds: 0 };
+    let mut site = Site { cluster, store_mib: 200 + rng.below(170), troubles: Vec::new(), rebuilds: 0 };
     site.cluster[THREE].may_differ = true;
     site.run(1);
     site.cluster.leave_behind(THREE, 6, 1_000);
@@ -92,32 +102,24 @@ pub(super) fn second_failure(rng: &mut Rng) -> Outcome {
     same!("the rebuilds after a brief shortage", site.rebuilds, 0);
     site.run(rng.below(50));
 
-    let other = one_of(rng, &[ONE, TWO]);
-    let troubles = [
-        Trouble::CutOff(other),
-        Trouble::Short(other),
-        Trouble::Restart(other),
-        Trouble::Restart(THREE),
-        Trouble::Growth,
-    ];
-    let trouble = one_of(rng, &troubles);
-    site.trouble = Some(trouble);
-    match trouble {
-        Trouble::CutOff(id) => _ = site.cluster.cut_off.insert(id),
-        Trouble::Restart(id) => site.cluster.restart(id),
-        Trouble::Short(_) | Trouble::Growth => {}
+    let troubles = Vec::from_iter((0..=rng.below(3)).map(|_| draw_trouble(rng)));
+    for &trouble in &troubles {
+        match trouble {
+            Trouble::Restart(id) => site.cluster.restart(id),
+            lasting => site.troubles.push(lasting),
+        }
     }
     let earlier = site.rebuilds;
     site.run(NOTICE_STEPS);
     // Only a silent failure takes time to notice.
-    let earlier = if matches!(trouble, Trouble::CutOff(_)) { site.rebuilds } else { earlier };
-    site.run(200);
-    if !matches!(trouble, Trouble::Restart(_)) {
-        require!(site.rebuilds == earlier, "the member gives up its copy despite {trouble:?}");
+    let is_silent = troubles.iter().any(|it| matches!(it, Trouble::CutOff(_)));
+    let earlier = if is_silent { site.rebuilds } else { earlier };
+    while !site.troubles.is_empty() {
+        site.run(150);
+        require!(site.rebuilds == earlier, "the member gives up its copy despite {:?} of {troubles:?}", site.troubles);
+        site.troubles.pop();
     }
 
-    site.trouble = None;
-    site.cluster.cut_off.clear();
     site.run(250);
     same!("the rebuilds", site.rebuilds, 1);
     same!("the member's recovery state", site.cluster.status(THREE).recovery_state, RecoveryState::Normal);
