@@ -18,6 +18,7 @@ use self::key_clients::KeyClients;
 use self::lock_clients::LockClients;
 use self::operators::Operators;
 use self::proxy::Proxy;
+use self::quiet_clients::QuietClients;
 use self::service_clients::ServiceClients;
 use self::v2_clients::V2Clients;
 use self::watch_clients::WatchClients;
@@ -39,6 +40,7 @@ mod lock_clients;
 mod operators;
 pub(crate) mod provisioning;
 pub(crate) mod proxy;
+pub(crate) mod quiet_clients;
 mod script;
 mod service_clients;
 pub(crate) mod v2_clients;
@@ -160,6 +162,7 @@ actors! {
     lock_clients: LockClients,
     v2_clients: V2Clients,
     failover_clients: FailoverClients,
+    quiet_clients: Option<QuietClients>,
 }
 
 impl Actors {
@@ -184,6 +187,7 @@ impl Actors {
             proxy: None,
             v2_clients: V2Clients::default(),
             failover_clients: FailoverClients::default(),
+            quiet_clients: None,
         }
     }
 

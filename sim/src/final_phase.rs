@@ -275,6 +275,7 @@ impl FinalPhase {
             }
             Phase::Draining => {
                 if actors.lock_clients.all_contenders_served(env, oracles, now)?
+                    && actors.quiet_clients.as_mut().map_or(Ok(true), |it| it.are_served(env, oracles, now))?
                     && actors.are_idle()
                     && !self.probe.is_probing()
                     && !has_lingering_calls(env, now)

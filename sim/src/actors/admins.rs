@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use quorate_api::etcdserverpb as pb;
+use quorate_core::error::Error;
 use quorate_core::{LogIndex, NodeId};
 use quorate_member::status::Status;
 
@@ -18,6 +19,7 @@ use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
 use crate::env::recorder::describe_answer;
 use crate::env::timeline::TimelineEvent;
+use crate::oracles::audit::check_member_change;
 use crate::oracles::membership::MemberReply;
 use crate::oracles::quorum_budget::may_remove;
 use crate::oracles::{Oracle, Oracles, Verdict};
@@ -25,12 +27,15 @@ use crate::plan::addresses::peer_url;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::swarm::Stream;
 use crate::plan::wire;
+use crate::plan::workload::Token;
 use crate::plan::workload::members::{Admin, Pending, Task, encode};
 
 /// The administrators of a run in which the membership changes.
 pub(crate) struct Admins {
     links: Range<usize>,
     admins: Vec<Admin>,
+    /// The identity in each administrator's latest request, and the last committed entry when that was sent.
+    authors: Vec<(Option<Token>, LogIndex)>,
 }
 
 impl Actor for Admins {
@@ -81,7 +86,9 @@ impl Actor for Admins {
         let call = CallId { client: link, call: admin.caller.start(|call| Pending { call, task, floor }) };
         let (member, timeout) = (admin.caller.member, admin.request_timeout());
         env.recorder.note(now, || TimelineEvent::RequestSent { client: link, call: call.call, member, text: asked });
-        env.send_call(now, member, call, (rpc, bytes), env.certificate(), timeout);
+        let token = env.identity(now, link);
+        self.authors[number] = (token.clone(), oracles.consensus.last_committed());
+        env.send_call(now, member, call, (rpc, bytes), token, timeout);
     }
 
     fn request_ended(
@@ -100,6 +107,7 @@ impl Actor for Admins {
         env.trace.event(now, Kind::Client, link, call, &[], || format!("{task:?} ended with {answer:?}"));
         let text = answer.as_ref().map_or("gives up".into(), describe_answer);
         env.recorder.note(now, || TimelineEvent::RequestEnded { client: link, call, text });
+        self.check_permission(oracles, number, task, answer.as_ref())?;
         match answer {
             Some(Ok(bytes)) => self.admin_learns(env, oracles, now, number, &pending, bytes)?,
             Some(Err(CallError::Status(status))) => self.check_refusal(env, oracles, number, task, floor, &status)?,
@@ -130,7 +138,21 @@ impl Admins {
         let links = env.add_client_links(env.setup.admins());
         (env.admin_links, env.requested_removals) = (links.clone(), vec![None; links.len()]);
         let admin = |n| Admin::new(env.setup.stream(Stream::Churn, n + 1), n % env.setup.members);
-        Self { admins: (0..links.len()).map(admin).collect(), links }
+        Self { admins: (0..links.len()).map(admin).collect(), authors: vec![(None, LogIndex(0)); links.len()], links }
+    }
+
+    /// Checks that a change succeeds for the root role, and for no other.
+    fn check_permission(&self, oracles: &Oracles, number: usize, task: &Task, answer: Option<&Answer>) -> Verdict {
+        let Some(reference) = oracles.reference.as_ref().filter(|_| !matches!(task, Task::List(_))) else {
+            return Ok(());
+        };
+        let is_allowed = match answer {
+            Some(Ok(_)) => true,
+            Some(Err(CallError::Status(status))) if *status == Error::PermissionDenied.into() => false,
+            _ => return Ok(()),
+        };
+        let (token, since) = &self.authors[number];
+        check_member_change(reference, (token.as_ref(), *since), is_allowed)
     }
 
     /// Checks a successful answer, sets up machines for new members, and updates the administrator's member list.

@@ -332,7 +332,7 @@ impl ControlPlane {
             }
         };
         oracles.audit.observe_request(now, client, call, &request, env.certificate().as_ref());
-        env.send_and_note(now, CallId { client, call }, member, encoded, timeout);
+        env.send_and_note(now, CallId { client, call }, member, encoded, env.certificate(), timeout);
     }
 
     /// Adds a completed or expired list to the timeline. The last argument has the controller's counters from before

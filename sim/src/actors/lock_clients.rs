@@ -24,7 +24,7 @@ use crate::plan::wire;
 use crate::plan::workload::client::{ClientRequest, Pending, lease_request};
 use crate::plan::workload::contender::{Contender, LockEvent, Next, Outcome};
 use crate::plan::workload::observer::Observer;
-use crate::plan::workload::watch_connection::WatchConnection;
+use crate::plan::workload::watch_connection::{WatchConnection, is_refusal};
 
 /// After healing and recovery, the next waiting contender gets its turn within this time. Several leases may have
 /// to expire first, one after the other.
@@ -194,6 +194,11 @@ impl Actor for LockClients {
         let Some(lock_client) = self.watching_client_on(env, subscription) else { return Ok(()) };
         env.trace
             .event(now, Kind::Client, subscription.client, cost, &bytes, || format!("{subscription:?} has a message"));
+        if env.setup.policies.shares_logins && is_refusal(&bytes) {
+            self.close_lock_watch(env, now, lock_client);
+            self.set_timer_unless_waiting(env, lock_client, now + SECOND / 5);
+            return Ok(());
+        }
         let watch = self.watch_of(lock_client).as_mut().expect("it has a watch");
         let member = watch.member;
         let (header, received) = watch.receive(now, bytes).map_err(|text| Oracle::Watch.violation(text))?;
@@ -339,8 +344,9 @@ impl LockClients {
             let encoded = lease_request(&request).expect("not an operation");
             let pending = |call| Pending { call, request: request.clone(), sent: now };
             let (call, member) = (contender.start_call(pending, true), contender.member);
-            oracles.audit.observe_request(now, link, call, &request, env.certificate().as_ref());
-            env.send_and_note(now, CallId { client: link, call }, member, encoded, 2 * pace);
+            let token = env.identity(now, link);
+            oracles.audit.observe_request(now, link, call, &request, token.as_ref());
+            env.send_and_note(now, CallId { client: link, call }, member, encoded, token, 2 * pace);
         }
         env.events.push(now + pace, queue::client(link, 2), Event::RenewLease { link, lease });
     }
@@ -429,8 +435,9 @@ impl LockClients {
                 (observer.caller.send(request.clone(), now), observer.caller.member, observer.request_timeout())
             }
         };
-        oracles.audit.observe_request(now, client, call, &request, env.certificate().as_ref());
-        env.send_and_note(now, CallId { client, call }, member, encoded, timeout);
+        let token = env.identity(now, client);
+        oracles.audit.observe_request(now, client, call, &request, token.as_ref());
+        env.send_and_note(now, CallId { client, call }, member, encoded, token, timeout);
     }
 
     /// Handles the answer to a contender's keep-alive.
@@ -504,7 +511,8 @@ impl LockClients {
         let link = self.link_of_lock_client(lock_client);
         let subscription = Subscription { client: link - env.setup.clients, connection };
         let at = env.request_arrival(now, link);
-        let subscribe = Event::Subscribe { member, subscription, token: env.certificate(), requests: vec![request] };
+        let subscribe =
+            Event::Subscribe { member, subscription, token: env.identity(now, link), requests: vec![request] };
         env.events.push(at, queue::client(link, 0), subscribe);
         let pause = match lock_client {
             LockClient::Contender(number) => SECOND / 2 + self.contenders[number].think_time(),

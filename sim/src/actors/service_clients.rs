@@ -145,8 +145,8 @@ impl Context<'_> {
     fn call(&mut self, client: usize, rpc: Rpc, request: &impl prost::Message) -> OpenCall {
         let members = self.oracles.members_to_ask(self.env);
         let member = members[usize::try_from(self.rng.below(members.len() as u64)).expect("few members")];
-        let id =
-            self.calls.open(self.now, Head { client, member, rpc, token: self.env.certificate(), wants_leader: false });
+        let token = self.env.identity(self.now, client);
+        let id = self.calls.open(self.now, Head { client, member, rpc, token, wants_leader: false });
         for input in [Input::Message(request.encode_to_vec().into()), Input::HalfClose] {
             self.calls.send(self.env, self.oracles, self.now, id, input);
         }

@@ -191,6 +191,18 @@ impl SimBackends {
         lock(&self.0).volume.iter_mut().for_each(|volume| volume.set_room(room));
     }
 
+    /// Lets the tables of the open generation take all but `room` bytes of a small disk.
+    pub(crate) fn bloat(&self, room: u64) {
+        let store = lock(&self.0);
+        for generation in store.generations.values() {
+            if let (Some(volume), Some(tables)) =
+                (&store.volume, lock(generation).tables.as_mut().filter(|it| it.is_open))
+            {
+                volume.bloat(tables, room);
+            }
+        }
+    }
+
     /// Makes the next such operation fail. Opening a generation counts as a read, and a flush or the end of a fill as a sync.
     pub(crate) fn fail_next(&self, operation: DiskOperation) {
         lock(&self.0).errors.insert(operation);

@@ -63,6 +63,13 @@ impl Volume {
         self.capacity.saturating_sub(self.foreign_bytes + self.usage.table_bytes)
     }
 
+    /// Lets `tables` take all free space but `room` bytes.
+    pub(super) fn bloat(&self, tables: &mut Tables, room: u64) {
+        let bytes = self.usage.free_bytes.unwrap_or(0).saturating_sub(room);
+        tables.bloat_bytes += bytes;
+        tables.totals.live_bytes += bytes;
+    }
+
     pub(super) fn enlarge(&mut self) {
         self.capacity = ENLARGED_BYTES;
     }
@@ -74,6 +81,9 @@ impl Volume {
     /// Flushes and merges the `tables` of the open generation, which has this many `rows`, and measures the disk. The other
     /// generations use `other_bytes`.
     pub(super) fn measure(&mut self, tables: &mut Tables, rows: usize, other_bytes: u64) -> DiskUsage {
+        if self.capacity == ENLARGED_BYTES {
+            tables.totals.live_bytes -= std::mem::take(&mut tables.bloat_bytes);
+        }
         let room = self.capacity.saturating_sub(self.foreign_bytes + other_bytes);
         let free = |tables: &Tables| room.saturating_sub(tables.bytes());
         if tables.unflushed_bytes >= BUFFER_BYTES {
@@ -114,6 +124,8 @@ pub(super) struct Tables {
     row_bytes: u64,
     totals: Totals,
     unflushed_bytes: u64,
+    /// The part of the live tables that no merge frees until the disk is enlarged.
+    bloat_bytes: u64,
     /// The bytes that were flushed since the latest merge.
     unmerged_bytes: u64,
     /// For each earlier batch that has readers, the totals when the next batch was committed.
@@ -184,7 +196,7 @@ impl Tables {
     /// of the live tables.
     fn merge(&mut self, rows: usize, free_bytes: u64) -> u64 {
         let Totals { live_bytes, replaced_bytes } = self.totals;
-        let merged_bytes = live_bytes.min(compressed(BASE_BYTES + rows as u64 * self.row_bytes));
+        let merged_bytes = live_bytes.min(compressed(BASE_BYTES + rows as u64 * self.row_bytes) + self.bloat_bytes);
         if merged_bytes + MERGE_MARGIN_BYTES <= free_bytes {
             self.totals = Totals { live_bytes: merged_bytes, replaced_bytes: replaced_bytes + live_bytes };
             self.unmerged_bytes = 0;

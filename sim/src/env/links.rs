@@ -10,13 +10,16 @@ use super::Env;
 use super::event::{Event, queue};
 use super::member::{CallId, Subscription};
 use super::timeline::TimelineEvent;
-use crate::devices::time::{Nanos, long_tail};
+use crate::devices::time::{MILLI, Nanos, long_tail};
 use crate::devices::trace::Kind;
 use crate::plan::call::Answer;
 use crate::plan::script;
 use crate::plan::swarm::Stream;
 use crate::plan::workload::Token;
-use crate::plan::workload::credentials::ROOT_CERTIFICATE;
+use crate::plan::workload::credentials::{Credentials, ROOT_CERTIFICATE};
+
+/// The time for which a client keeps a borrowed token.
+const IDENTITY_SPAN: Nanos = 700 * MILLI;
 
 /// The link between a client and the members. Messages keep their order in each direction.
 #[derive(Clone, Debug)]
@@ -90,19 +93,31 @@ impl Env {
         self.events.push(now + timeout, queue::client(call.client, 3), Event::RequestTimeout { call });
     }
 
-    /// Returns the identity of the clients that never log in, such as controllers and administrators. In a run with users,
-    /// they have the root user's certificate.
+    /// Returns the identity of the clients that never log in, such as controllers. In a run with users, they have the root
+    /// user's certificate.
     pub(crate) fn certificate(&self) -> Option<Token> {
         self.setup.policies.auth.then(|| ROOT_CERTIFICATE.into())
     }
 
-    /// Sends a request with [`Self::certificate`], and adds it to the trace and the timeline.
+    /// Returns the identity that a contender, an administrator, a failover client or a quiet client has at the moment.
+    ///
+    /// If the run shares logins, such a client spends half of the time of the faults with the token of one key client after
+    /// another. Otherwise it has the [certificate](Self::certificate), so it can always finish its work.
+    pub(crate) fn identity(&self, now: Nanos, link: usize) -> Option<Token> {
+        let turn = (link + (now / IDENTITY_SPAN) as usize).checked_rem(2 * self.credentials.len());
+        let lender = turn.and_then(|turn| self.credentials.get(turn));
+        let lender = lender.filter(|_| self.setup.policies.shares_logins && !self.stage.is_final());
+        lender.and_then(Credentials::token).cloned().or_else(|| self.certificate())
+    }
+
+    /// Sends a request, and adds it to the trace and the timeline.
     pub(crate) fn send_and_note(
         &mut self,
         now: Nanos,
         call: CallId,
         member: usize,
         encoded: (Rpc, Bytes),
+        token: Option<Token>,
         timeout: Nanos,
     ) {
         let CallId { client, call: number } = call;
@@ -112,7 +127,7 @@ impl Env {
             let text = script::describe(encoded.0, &encoded.1);
             TimelineEvent::RequestSent { client, call: number, member, text }
         });
-        self.send_call(now, member, call, encoded, self.certificate(), timeout);
+        self.send_call(now, member, call, encoded, token, timeout);
     }
 
     /// Sends `answer` to the client of `call`.

@@ -55,7 +55,7 @@ pub use calls::{CallProgress, ResumedCall};
 pub use start::Start;
 pub(crate) use start::{Flags, SimStorage, initial_member};
 use watches::{Outbox, WatchRequests};
-pub use watches::{WatchDecision, WatchDelivery};
+pub use watches::{WatchDecision, WatchDelivery, WatchRevocation};
 pub(crate) use work::LongTurn;
 
 pub use crate::plan::addresses::{CLUSTER, initial_member_id, machine_of_url, peer_url};
@@ -171,9 +171,9 @@ impl Process {
         self.applier.store()
     }
 
-    /// Asserts every invariant of its watchers.
-    pub fn check_watchers(&self) {
-        self.applier.hub().check_deep();
+    /// The watchers, for oracles.
+    pub(crate) fn hub(&self) -> &watch::WatchHub {
+        self.applier.hub()
     }
 
     /// The published state.

@@ -76,6 +76,8 @@ situations! {
     Volunteering "a member with a priority follows a lower one",
     ThinUplink "a frame waits for a thin uplink",
     UnrepeatedWrite "a failover client's write has an unknown outcome",
+    QuietClients "an idle cluster serves quiet clients",
+    PrefixRefusal "a prefix quota refuses a write",
 
     // The effects of faults. `nemesis/effects.rs` assigns them to the kinds of fault.
     Kill "kill: a process dies",

@@ -115,8 +115,9 @@ impl Host<'_> {
         if !actions.watch.is_empty() {
             self.send_watch_messages(now, member, &mut actions.watch);
         }
-        for subscription in actions.revoked_streams.drain(..) {
-            self.env.break_stream(now, subscription);
+        for revocation in actions.revoked_streams.drain(..) {
+            self.oracles.check_revocation(self.env, member, &revocation)?;
+            self.env.break_stream(now, revocation.subscription);
         }
         if !actions.history.is_empty() {
             for read in actions.history.drain(..) {

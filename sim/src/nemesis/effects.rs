@@ -56,6 +56,7 @@ pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
         | Fault::HugeEntries { .. }
         | Fault::BlackHole { .. }
         | Fault::SlowCompaction { .. }
+        | Fault::Bloat { .. }
         | Fault::Reconfigure { .. }
         | Fault::Memory { .. }
         | Fault::Uplink { .. }

@@ -81,6 +81,7 @@ fn disturbed_by(fault: Fault) -> Option<Disturbed> {
         | Fault::BreakProxy { .. }
         | Fault::HugeEntries { .. }
         | Fault::SlowCompaction { .. }
+        | Fault::Bloat { .. }
         | Fault::Prioritize { .. } => None,
     }
 }
@@ -104,7 +105,9 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
             return false;
         }
         Fault::Transfer { .. } if env.leader().is_none() => return false,
-        Fault::Reconfigure { member, .. } if env.machines[member].process.is_none() => return false,
+        Fault::Reconfigure { member, .. } | Fault::Bloat { member, .. } if env.machines[member].process.is_none() => {
+            return false;
+        }
         Fault::SlowDisk { member, factor, .. } if env.machines[member].sync_slowdown * factor > SLOWDOWN_MAX => {
             return false;
         }
@@ -188,6 +191,7 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
         Fault::RestartProxy { .. } | Fault::BreakProxy { .. } => {}
         Fault::HugeEntries { span } => env.huge_entries_until = now + span,
         Fault::SlowCompaction { span } => env.compactions_wait_until = now + span,
+        Fault::Bloat { member, room } => env.machines[member].backends.bloat(room),
         Fault::BlackHole { member, span } => {
             (0..env.machines.len()).for_each(|to| env.network.set_black_hole(member, to, Some(PACKET_BYTES_MAX)));
             later(env, span, FaultEnd::BlackHole(member));

@@ -9,6 +9,7 @@ use super::audit::Audit;
 use super::catch_up::CatchUps;
 use super::class::Suspicions;
 use super::consensus::Consensus;
+use super::copies::Copies;
 use super::decided::Decided;
 use super::disk_space::DiskSpace;
 use super::divergence::Divergence;
@@ -49,6 +50,7 @@ pub(crate) struct Oracles {
     pub(crate) catch_ups: CatchUps,
     pub(crate) checked: CheckedPrefix,
     pub(crate) consensus: Consensus,
+    pub(crate) copies: Copies,
     pub(crate) deep_checks: DeepChecks,
     pub(crate) decided: Decided,
     pub(crate) disk_space: DiskSpace,
@@ -86,6 +88,7 @@ impl Oracles {
             catch_ups: CatchUps::new(setup.machines()),
             checked: CheckedPrefix::default(),
             consensus: Consensus::default(),
+            copies: Copies::new(setup.machines()),
             deep_checks: DeepChecks::new(setup.machines()),
             decided: Decided::default(),
             disk_space: DiskSpace::default(),
@@ -98,7 +101,9 @@ impl Oracles {
             locks: Locks::default(),
             membership: Membership::new(setup.churn).with_initial_cluster((0..setup.members).map(initial_member)),
             reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
-            reference: policies.uses_reference.then(|| Reference::new(policies.auto_compaction, policies.auth)),
+            reference: policies.uses_reference.then(|| {
+                Reference::new(policies.auto_compaction, policies.auth).measuring_prefixes(policies.prefix_quotas)
+            }),
             replication: Replication::new(knobs.heartbeat),
             repeated_snapshots: RepeatedSnapshots::default(),
             rest: Rest::default(),
@@ -123,6 +128,7 @@ impl Oracles {
         self.restarts.observe_start(now, id, self.consensus.last_committed());
         self.observe_own_record(env, member);
         self.audit.observe_start(member);
+        self.copies.observe_start(member);
         self.leadership.observe_start(member);
         self.starvation.observe_start(member);
         self.terms.observe_start(member);

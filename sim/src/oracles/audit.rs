@@ -1,7 +1,9 @@
 //! `audit`: checks authorization, the quota, and responses that the sequential model does not cover.
 //! - A request succeeds only if the users and roles allowed it at some point during the call. It is denied only if they
 //!   did not allow it at some point.
-//! - No event is delivered to a caller who has lost the permission to read it, or whose password has changed.
+//! - No event is delivered to a caller who has lost the permission to read it, or whose password has changed. No other
+//!   caller's watch ends, even if its token has expired.
+//! - A write succeeds only if the prefix quotas allowed it at some point during the call.
 //! - A login fails only if the password is wrong, and a session does not expire while it is in use.
 //! - Responses and errors about users, roles, alarms and leases agree with the log.
 //! - A put fails with "database space exceeded" exactly if the NOSPACE alarm was active or the member's state exceeded
@@ -27,9 +29,9 @@ use super::reference::{Reference, Session};
 use super::{Class, Oracle, Verdict};
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;
-use crate::env::member::{WatchDecision, WatchDelivery};
+use crate::env::member::{WatchDecision, WatchDelivery, WatchRevocation};
 pub use crate::env::totals::AuditCounters as Counters;
-use crate::plan::wire;
+use crate::plan::wire::{self, is_prefix_refusal};
 use crate::plan::workload::Token;
 use crate::plan::workload::background_task::BackgroundTask;
 use crate::plan::workload::client::ClientRequest;
@@ -92,14 +94,7 @@ pub struct Audit {
 /// The client has lost its access.
 pub fn check_delivery(reference: &Reference, member: usize, delivery: &WatchDelivery) -> Verdict {
     let WatchDelivery { token, keys, applied } = delivery;
-    let session = token.as_ref().and_then(|token| reference.session(token));
-    let has_password =
-        |it: &&Session| reference.password_hash(&it.user, *applied).is_some_and(|hash| it.had_hash(hash));
-    let user = match token.as_deref() {
-        Some(ROOT_CERTIFICATE) => Some(ROOT),
-        _ => session.filter(has_password).map(|session| session.user.as_str()),
-    };
-    let monitor = reference.monitor(*applied);
+    let (user, monitor) = (owner_of_stream(reference, token.as_ref(), *applied), reference.monitor(*applied));
     match keys.iter().find(|key| monitor.authorize(user, Access::Read(&KeyRange::Key((*key).clone()))).is_err()) {
         Some(key) => Err(Oracle::Audit.violation(format!(
             "{member} sent an event of {key:?} to {token:?}, which has lost its access by entry {applied}",
@@ -107,6 +102,45 @@ pub fn check_delivery(reference: &Reference, member: usize, delivery: &WatchDeli
         ))),
         None => Ok(()),
     }
+}
+
+/// Checks that the client of a watch stream that a member has ended has really lost its access.
+pub(crate) fn check_revocation(reference: &Reference, member: usize, revocation: &WatchRevocation) -> Verdict {
+    let WatchRevocation { token, ranges, applied, .. } = revocation;
+    let Some(user) = owner_of_stream(reference, token.as_ref(), *applied) else { return Ok(()) };
+    if ranges.iter().any(|range| reference.monitor(*applied).authorize(Some(user), Access::Read(range)).is_err()) {
+        return Ok(());
+    }
+    let text = format!("{} ends a watch of {user}, who may still read {ranges:?} after entry {applied}", Name(member));
+    Err(Oracle::Audit.violation(text))
+}
+
+/// Returns the user who has opened a stream with `token`, unless that user has another password after entry `at`.
+fn owner_of_stream<'a>(reference: &'a Reference, token: Option<&Token>, at: LogIndex) -> Option<&'a str> {
+    let has_password = |it: &&Session| reference.password_hash(&it.user, at).is_some_and(|hash| it.had_hash(hash));
+    match &**token? {
+        ROOT_CERTIFICATE => Some(ROOT),
+        token => reference.session(token).filter(has_password).map(|session| session.user.as_str()),
+    }
+}
+
+/// Checks that a change of the membership has succeeded, or was denied, by a state since entry `since`.
+pub(crate) fn check_member_change(
+    reference: &Reference,
+    (token, since): (Option<&Token>, LogIndex),
+    is_allowed: bool,
+) -> Verdict {
+    let user = token.and_then(|token| match &**token {
+        ROOT_CERTIFICATE => Some(ROOT),
+        token => reference.session(token).map(|session| session.user.as_str()),
+    });
+    let agrees = |at| reference.monitor(at).authorize(user, Access::Root).is_ok() == is_allowed;
+    if reference.states(since, reference.last_committed()).any(agrees) {
+        return Ok(());
+    }
+    let verb = if is_allowed { "allowed" } else { "denied" };
+    let text = format!("a change of the membership by {user:?} was {verb}, unlike in every state since entry {since}");
+    Err(Oracle::Audit.violation(text))
 }
 
 impl Audit {
@@ -334,6 +368,9 @@ impl Audit {
     }
 
     fn check_space(&self, window: &Window<'_>, answer: &Result<Bytes, Status>) -> Result<(), String> {
+        if answer.as_ref().is_err_and(is_prefix_refusal) {
+            return window.check_overrun();
+        }
         let (Some(quota), ClientRequest::Op(_, op)) = (self.quota, &window.call.request) else { return Ok(()) };
         let cost = cost(op);
         // A member that finds a request over the quota checks it again against an up-to-date state.

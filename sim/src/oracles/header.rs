@@ -2,15 +2,16 @@
 //! applied entry. Clients use these fields to detect a wrong cluster or a stale member.
 
 use bytes::Bytes;
+use prost::Message;
 use quorate_api::etcdserverpb as pb;
+use quorate_api::quorate::quota::v1::ListQuotasResponse;
 use quorate_core::{NodeId, Term};
 
 use super::{Oracle, Verdict};
 use crate::env::member::CLUSTER;
-use crate::plan::wire;
 
 /// The prefix that all response messages share.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, Message)]
 struct AnyAnswer {
     #[prost(message, optional, tag = "1")]
     header: Option<pb::ResponseHeader>,
@@ -21,7 +22,12 @@ struct AnyAnswer {
 /// # Errors
 /// The header is missing or has a wrong field.
 pub fn check(id: NodeId, term: Term, answer: &Bytes) -> Verdict {
-    let AnyAnswer { header } = wire::message(answer.clone());
+    let header = match AnyAnswer::decode(answer.clone()) {
+        Ok(AnyAnswer { header }) => header,
+        // The quota service has no headers.
+        Err(_) if ListQuotasResponse::decode(answer.clone()).is_ok() => return Ok(()),
+        Err(_) => None,
+    };
     let named = header.map(|it| (it.cluster_id, it.member_id, it.raft_term));
     // The answers to Defragment and MoveLeader are empty. (etcd)
     if answer.is_empty() || named == Some((CLUSTER.0, id.0, term.0)) {

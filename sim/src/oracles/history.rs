@@ -16,6 +16,7 @@ use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::Subscription;
+use crate::env::situations::Situation;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::wire;
 use crate::plan::workload::watcher::Notification;
@@ -67,6 +68,10 @@ impl ClientHistory {
             }
             Some(Err(CallError::Status(status))) if status == Error::FeatureLevelTooLow.into() => {
                 self.recorded.fail(id, now)
+            }
+            Some(Err(CallError::Status(status))) if wire::is_prefix_refusal(&status) => {
+                env.situations.note(Situation::PrefixRefusal);
+                self.recorded.fail(id, now);
             }
             Some(Err(CallError::Status(status))) => match wire::error(&status) {
                 Some(error) => {

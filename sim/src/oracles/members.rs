@@ -9,7 +9,7 @@ use quorate_jepsen::history::{Op, Response};
 
 use super::consensus::check_durable;
 use super::lease::Requester;
-use super::{Oracles, Verdict, failover, memory, reload};
+use super::{Oracles, Verdict, copies, failover, memory, reload};
 use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::frames::Summary;
@@ -127,6 +127,7 @@ impl Oracles {
             self.suspicions.tolerate(memory::check_log(member, raft, process.replica().applied_index()))?;
         }
         self.suspicions.tolerate(self.rules.check_turn(member, env.machines[member].clock.read(now), process))?;
+        self.suspicions.of_internals(self.copies.check_turn(member, process, is_deep))?;
         self.suspicions.tolerate(self.leadership.check_quorum_contact(
             now,
             (member, id),
@@ -241,6 +242,7 @@ impl Oracles {
             self.audit.observe_published(reference, member, published.applied, time);
             reference.check_published(member, published.applied, &published.view)?;
         }
+        self.suspicions.of_internals(copies::check_applier(member, process))?;
         self.suspicions.tolerate(self.rules.check_published(member, process, self.reference.as_ref()))?;
         if process.can_apply() {
             return Ok(());

@@ -90,6 +90,8 @@ oracles! {
     Rows = "rows" in ["oracles/reference/rows.rs"],
     /// A member's rows load as the state that it has.
     Reload = "reload" in ["oracles/reload.rs"],
+    /// Each copy that a member keeps of its state, such as its table of lease timers, equals its source.
+    Copies = "copies" in ["oracles/copies.rs"],
     /// Automatic compaction keeps the configured history, and never lowers the compacted revision.
     Compaction = "compaction" in ["oracles/reference.rs"],
     /// No acknowledged write is lost. Responses are strictly serializable, and each revision is created once.
@@ -110,6 +112,7 @@ oracles! {
     /// A lease lives for its TTL, expires if it is not renewed, and cannot be renewed after it was revoked.
     /// A keep-alive that reaches the leader in time keeps its lease, and load alone does not delay its answer.
     Lease = "lease" in [
+        "actors/quiet_clients.rs",
         "final_phase/drills/overload.rs",
         "oracles/failover.rs",
         "oracles/lease.rs",
@@ -124,6 +127,7 @@ oracles! {
         "actors/external_watches.rs",
         "actors/failover_clients/watch.rs",
         "actors/lock_clients.rs",
+        "actors/quiet_clients/watcher.rs",
         "actors/watch_clients.rs",
         "oracles/failover.rs",
         "oracles/watch.rs",
@@ -133,6 +137,7 @@ oracles! {
         "actors/control_plane.rs",
         "actors/external_watches.rs",
         "actors/failover_clients.rs",
+        "actors/quiet_clients.rs",
         "actors/watch_clients.rs",
         "oracles/failover.rs",
     ],

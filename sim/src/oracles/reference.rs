@@ -23,10 +23,11 @@ use quorate_core::store::View;
 use quorate_core::store::io::Applied;
 use quorate_core::v2::Reply;
 use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision};
-use quorate_jepsen::auth::Monitor;
+use quorate_jepsen::auth::{Access, Monitor};
 use quorate_jepsen::model::Model;
 
 use super::sequence::Sequence;
+use super::tenants;
 use super::v2::{self, V2};
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
@@ -35,6 +36,7 @@ use crate::devices::time::Nanos;
 
 mod etcd;
 mod lifetimes;
+mod quotas;
 mod rows;
 
 pub use lifetimes::Lifetimes;
@@ -55,6 +57,7 @@ struct State {
     passwords: Arc<Passwords>,
     alarms: Arc<BTreeSet<Alarm>>,
     leases: Arc<BTreeSet<LeaseId>>,
+    limits: Arc<quotas::Limits>,
 }
 
 /// A session of a user.
@@ -96,6 +99,9 @@ pub struct Reference {
     tokens: Vec<String>,
     alarms: Arc<BTreeSet<Alarm>>,
     leases: Arc<BTreeSet<LeaseId>>,
+    limits: Arc<quotas::Limits>,
+    /// The sizes of the changes, if the run has prefix quotas.
+    usage: Option<tenants::Model>,
     is_downgrading: bool,
     /// Executes the v2 commands.
     pub(crate) v2: V2,
@@ -144,6 +150,7 @@ impl Reference {
             passwords: Arc::default(),
             alarms: Arc::default(),
             leases: Arc::default(),
+            limits: Arc::default(),
         };
         Self {
             mode,
@@ -156,6 +163,8 @@ impl Reference {
             tokens: Vec::new(),
             alarms: Arc::default(),
             leases: Arc::default(),
+            limits: Arc::default(),
+            usage: None,
             is_downgrading: false,
             v2: V2::default(),
             lifetimes: Lifetimes::default(),
@@ -345,7 +354,10 @@ impl Reference {
                         }
                         // The archive's oracle checks the effects.
                         Operation::Archive(_) => Ok(V3(Outcome::Done)),
-                        other @ (Operation::Quota(_) | _) => {
+                        Operation::Quota(command) => self.authorize_root(&author).map(|()| {
+                            OperationResult::Quota(quotas::execute(Arc::make_mut(&mut self.limits), *command))
+                        }),
+                        other => {
                             return Err(Oracle::Reference.violation(format!("the model lacks {other:?}")));
                         }
                     };
@@ -402,6 +414,14 @@ impl Reference {
         }
     }
 
+    fn authorize_root(&self, author: &Author) -> Result<()> {
+        match author {
+            Author::Member => Ok(()),
+            Author::User { name, .. } => self.monitor.authorize(Some(name), Access::Root),
+            Author::Nobody => self.monitor.authorize(None, Access::Root),
+        }
+    }
+
     fn change_users(&mut self, command: &AuthCommand, at: LogIndex) -> Result {
         self.monitor.change(command)?;
         self.auth_changes.push((at, without_password(command)));
@@ -441,6 +461,8 @@ impl Reference {
     /// Forgets the states before this entry: no member can come back to them, and no response depends on them.
     pub fn prune(&mut self, before: LogIndex) {
         self.states.prune(before.0);
+        let compacted = self.state(LogIndex(self.states.first())).compacted;
+        self.usage.iter_mut().for_each(|usage| usage.prune(compacted.0));
         self.bytes = self.bytes.split_off(&before);
         self.results.retain(|_, (index, _)| *index >= before);
         self.attached.retain(|_, history| {
@@ -465,9 +487,11 @@ impl Reference {
         }
         let State { revision: before, monitor, .. } = self.states.last().expect("never empty");
         let monitor = if **monitor == self.monitor { Arc::clone(monitor) } else { Arc::new(self.monitor.clone()) };
-        if self.model.revision() > *before && self.tracks_leases {
+        let before = *before;
+        if self.model.revision() > before && self.tracks_leases {
             self.record_attached(at);
         }
+        self.record_usage(before);
         self.states.push(State {
             revision: self.model.revision(),
             compacted: self.model.compacted(),
@@ -476,6 +500,7 @@ impl Reference {
             passwords: Arc::clone(&self.passwords),
             alarms: Arc::clone(&self.alarms),
             leases: Arc::clone(&self.leases),
+            limits: Arc::clone(&self.limits),
         });
     }
 
@@ -577,6 +602,9 @@ impl Reference {
             let found = (view.auth().is_enabled(), view.auth().revision());
             let expected = (monitor.enabled, monitor.revision());
             return fail(format!("authentication and its revision are {found:?}, not {expected:?}"));
+        }
+        if !view.quotas().all().iter().map(|rule| (&rule.scope, &rule.limit_bytes)).eq(self.limits(at)) {
+            return fail(format!("publishes the prefix quotas {:?}, not {:?}", view.quotas(), self.limits(at)));
         }
         V2::check_published(member, view, &self.state(at).v2)?;
         let bytes = view.logical_bytes();

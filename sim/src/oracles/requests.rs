@@ -8,13 +8,12 @@ use quorate_core::replica::io::Response;
 use quorate_jepsen::history::Op;
 use quorate_member::status::Status;
 
-use super::audit::Arrival;
-use super::audit::check_delivery;
+use super::audit::{Arrival, check_delivery, check_revocation};
 use super::lease::{Requester, is_reused};
 use super::{Oracles, Verdict, memory};
 use crate::devices::time::Nanos;
 use crate::env::Env;
-use crate::env::member::{Actions, CallId, ResumedCall, WatchDecision};
+use crate::env::member::{Actions, CallId, ResumedCall, WatchDecision, WatchRevocation};
 use crate::plan::script::RequestKind;
 use crate::plan::workload::client::ClientRequest;
 use crate::plan::workload::operator::Task;
@@ -162,6 +161,12 @@ impl Oracles {
             reference.map_or(Ok(()), |reference| check_delivery(reference, member, &delivery))?;
         }
         Ok(())
+    }
+
+    /// Checks that a member was right to end a watch stream.
+    pub(crate) fn check_revocation(&self, env: &Env, member: usize, revocation: &WatchRevocation) -> Verdict {
+        let reference = self.reference.as_ref().filter(|_| !env.is_diverged(member) && !env.is_state_lost(member));
+        reference.map_or(Ok(()), |reference| check_revocation(reference, member, revocation))
     }
 
     /// Checks whether a member was right to allow or refuse a watch.

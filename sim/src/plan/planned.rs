@@ -198,6 +198,8 @@ faults! {
     /// Leaves only `room` free bytes on the disk.
     "disk-full" DiskFull { member: Member, room: Number = "0", span: Time = "3s" }
         => "{} has a nearly full disk", Name(member);
+    /// Lets the member's own tables fill its small disk, except for `room` bytes, so it must be rebuilt to shrink them.
+    "bloat" Bloat { member: Member, room: Number = "30000000" } => "The tables of {} nearly fill its disk", Name(member);
     /// Makes some entries take seconds to apply.
     "huge-entries" HugeEntries { span: Time = "3s" } => "Some entries take seconds to apply";
     /// Stops compactions from deleting rows.

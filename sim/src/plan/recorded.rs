@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_api::quorate::quota::v1::{RemoveQuotaRequest, SetQuotaRequest};
 use quorate_api::{authpb, etcdserverpb as pb};
 use quorate_core::auth::{Allows, AuthCommand, Permission};
-use quorate_core::{Blob, NodeId, Revision};
+use quorate_core::{Blob, NodeId, Revision, quota};
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
 use quorate_member::rpc::Rpc;
@@ -82,6 +83,16 @@ pub fn background_task(rpc: Rpc, bytes: &Bytes) -> Option<BackgroundTask> {
             BackgroundTask::HashKv((revision != 0).then_some(Revision(revision)))
         }
         Rpc::Defragment => BackgroundTask::Defragment,
+        Rpc::SetQuota => {
+            let SetQuotaRequest { prefix, each, limit_bytes } = read(bytes)?;
+            let scope = quota::Scope { prefix: prefix.into(), each };
+            BackgroundTask::Quota(quota::Command::Set(quota::Rule { scope, limit_bytes }))
+        }
+        Rpc::RemoveQuota => {
+            let RemoveQuotaRequest { prefix, each } = read(bytes)?;
+            BackgroundTask::Quota(quota::Command::Remove(quota::Scope { prefix: prefix.into(), each }))
+        }
+        Rpc::ListQuotas => BackgroundTask::Quotas,
         _ => return None,
     })
 }
@@ -130,7 +141,8 @@ mod tests {
 
     #[test]
     fn every_background_task_survives_being_encoded_and_decoded() {
-        let policies = Policies { auth: true, quota_bytes: Some(1), ..Setup::draw(1, None).policies };
+        let policies =
+            Policies { auth: true, quota_bytes: Some(1), prefix_quotas: true, ..Setup::draw(1, None).policies };
         let mut operator = Operator::new(stream(1, Stream::Operator, 0), policies, 5);
         let mut methods = BTreeSet::new();
         for n in 0..5_000 {
@@ -143,6 +155,6 @@ mod tests {
             methods.insert(format!("{rpc:?}"));
             assert_eq!(background_task(rpc, &bytes), Some(expected));
         }
-        assert!(methods.len() >= 18, "{methods:?}");
+        assert!(methods.len() >= 21, "{methods:?}");
     }
 }

@@ -298,6 +298,13 @@ pub enum Fault {
         /// The duration of the fault.
         span: Nanos,
     },
+    /// A member's own tables take nearly all of its small disk, so it has no room for a second copy.
+    Bloat {
+        /// The affected member.
+        member: usize,
+        /// The bytes that stay free.
+        room: u64,
+    },
     /// A member restarts with other limits.
     Reconfigure {
         /// The affected member.
@@ -353,6 +360,7 @@ impl Fault {
                 | Self::HugeEntries { .. }
                 | Self::BlackHole { .. }
                 | Self::SlowCompaction { .. }
+                | Self::Bloat { .. }
                 | Self::Reconfigure { .. }
                 | Self::Memory { .. }
                 | Self::Uplink { .. }
@@ -407,6 +415,7 @@ impl Fault {
             | Self::Straggler { .. }
             | Self::LoseObject { .. }
             | Self::BreakProxy { .. }
+            | Self::Bloat { .. }
             | Self::Reconfigure { .. }
             | Self::Prioritize { .. }
             | Self::Outage { .. } => 0,

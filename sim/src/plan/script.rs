@@ -133,7 +133,7 @@ impl RequestKind {
 }
 
 /// The methods that a script may name.
-const METHODS: [Rpc; 30] = [
+const METHODS: [Rpc; 33] = [
     Rpc::Range,
     Rpc::Put,
     Rpc::DeleteRange,
@@ -164,6 +164,9 @@ const METHODS: [Rpc; 30] = [
     Rpc::Alarm,
     Rpc::HashKv,
     Rpc::Defragment,
+    Rpc::SetQuota,
+    Rpc::RemoveQuota,
+    Rpc::ListQuotas,
 ];
 
 /// Whether a line of a schedule file is a client action.

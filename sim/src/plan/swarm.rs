@@ -314,6 +314,8 @@ pub struct Setup {
     pub think: Nanos,
     /// The number of clients of watches.
     pub watchers: usize,
+    /// Whether one client only holds a lease, and another only watches.
+    pub has_quiet_clients: bool,
     /// When clients begin.
     pub clients_from: Nanos,
     /// The number of keys that clients use.
@@ -367,6 +369,7 @@ impl Setup {
     /// Adds the services, the thresholds, and the faults that need a whole run. They are drawn last, because they depend on
     /// the rest.
     fn completed(mut self) -> Self {
+        self.draw_additions();
         self.draw_services();
         self.thresholds = thresholds::draw(&self);
         self.add_faults(whole_run::draw(&self));
@@ -431,6 +434,7 @@ impl Setup {
             clients,
             think: SECOND / 200 * clients as u64,
             watchers: pick(&mut stream(seed, Stream::Watch, 1_000), &[(1, 1), (3, 3), (1, 8)]),
+            has_quiet_clients: false,
             clients_from: 100 * MILLI,
             keys: pick(rng, &[(1, 3), (3, 20), (1, 200)]),
             mix: draw::mix(seed),

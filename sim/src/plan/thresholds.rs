@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use quorate_core::knob::Knob;
 
+use super::schedule::Fault;
 use super::swarm::{Setup, named_stream, pick};
 
 /// Returns the values that a run may give to `knob`. They lie around the sizes that a short run reaches.
@@ -35,10 +36,13 @@ pub(super) fn range(knob: Knob) -> RangeInclusive<u32> {
 /// Draws the thresholds that differ from the server's. A run moves none, a quarter or three quarters of them.
 pub(super) fn draw(setup: &Setup) -> Vec<(Knob, u32)> {
     let quarters = pick(&mut named_stream(setup.seed, "thresholds"), &[(1, 0), (2, 1), (2, 3)]);
+    let has_bloat = setup.schedule.iter().any(|it| matches!(it.fault, Fault::Bloat { .. }));
     let draw = |&knob: &Knob| {
         let (rng, (low, high)) = (&mut named_stream(setup.seed, &format!("{knob:?}")), range(knob).into_inner());
         let value = low + ((rng.below(u64::from(high - low + 1)) as u32) >> rng.below(3));
-        (rng.chance(quarters, 4) && !setup.is_migration()).then_some((knob, value))
+        // A short run would end before the server's delay.
+        let is_needed = knob == Knob::RebuildDelayMicros && has_bloat;
+        ((rng.chance(quarters, 4) || is_needed) && !setup.is_migration()).then_some((knob, value))
     };
     // The weight of a sent byte follows from the size of a row on the run's disks.
     Knob::ALL.iter().filter(|knob| **knob != Knob::SentByteWeight).filter_map(draw).collect()

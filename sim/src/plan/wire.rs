@@ -38,3 +38,8 @@ pub fn physical_compaction(revision: Revision) -> (Rpc, Bytes) {
 pub fn error(status: &Status) -> Option<Error> {
     wire::error(&status.message)
 }
+
+/// Whether a prefix quota has refused a write.
+pub(crate) fn is_prefix_refusal(status: &Status) -> bool {
+    status.message.starts_with(quorate_member::service::overrun::REFUSAL)
+}

@@ -40,13 +40,20 @@ pub(crate) fn embedded_setup(
         return Err(format!("{scheduled}: only the runs of quorate-sim support this fault"));
     }
     let mut setup = Setup { thresholds: Vec::new(), ..Setup::draw(seed, None) };
-    let policies =
-        Policies { auth: false, quota_bytes: None, auto_compaction: None, lease_bursts: false, ..setup.policies };
+    let policies = Policies {
+        auth: false,
+        quota_bytes: None,
+        auto_compaction: None,
+        lease_bursts: false,
+        prefix_quotas: false,
+        shares_logins: false,
+        ..setup.policies
+    };
     setup.knobs.heartbeat = 100 * MILLI;
     setup.knobs.election = SECOND;
     setup.knobs.start_spread = 50 * MILLI;
     (setup.members, setup.churn, setup.contest, setup.control_plane) = (members, None, None, None);
-    (setup.clients, setup.watchers) = (calls_max, 0);
+    (setup.clients, setup.watchers, setup.has_quiet_clients) = (calls_max, 0, false);
     (setup.classes, setup.network, setup.policies) = (Classes::default(), Quality::HEALTHY, policies);
     (setup.duration, setup.schedule) = (DURATION_MAX, schedule);
     setup.clocks = (0..members).map(|member| (member as u64 * SECOND, 0)).collect();

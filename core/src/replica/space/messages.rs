@@ -21,7 +21,7 @@ pub struct SpaceVerdict {
     /// Whether a short receiver must take entries. Only the releases up to 0.2.0 read this, because later ones always do.
     pub(super) is_needed: bool,
     /// The logical size of the leader's store.
-    pub(super) store_bytes: u64,
+    pub store_bytes: u64,
 }
 
 /// A full follower's request, or the leader's answer to any of them.

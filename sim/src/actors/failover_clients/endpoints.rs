@@ -132,9 +132,10 @@ impl Endpoints {
     pub(super) fn send(&mut self, context: &mut Context<'_>, link: Link, request: RequestKind) -> u64 {
         let (now, client, call) = (context.now, self.client, self.calls_sent + 1);
         let request = context.oracles.invoke_request(now, client, request);
-        context.oracles.audit.observe_request(now, client, call, &request, context.env.certificate().as_ref());
+        let token = context.env.identity(now, client);
+        context.oracles.audit.observe_request(now, client, call, &request, token.as_ref());
         let (member, timeout) = (self.member(link), PROBE_TIMEOUT.as_secs() * SECOND);
-        context.env.send_and_note(now, CallId { client, call }, member, encode_request(&request), timeout);
+        context.env.send_and_note(now, CallId { client, call }, member, encode_request(&request), token, timeout);
         self.in_flight.insert(call, (request, now));
         self.calls_sent = call;
         call

@@ -17,7 +17,7 @@ use crate::env::event::{Event, queue};
 use crate::env::member::Subscription;
 use crate::oracles::watch::check_notifications;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
-use crate::plan::workload::watch_connection::WatchConnection;
+use crate::plan::workload::watch_connection::{WatchConnection, is_refusal};
 use crate::plan::workload::watcher::{Notification, Watcher};
 
 pub(super) struct Watch {
@@ -82,7 +82,7 @@ impl Watch {
             env.events.push(
                 at,
                 queue::client(link, 0),
-                Event::Subscribe { member, subscription, token: env.certificate(), requests },
+                Event::Subscribe { member, subscription, token: env.identity(now, link), requests },
             );
             self.attempt = Some(attempt);
         }
@@ -125,6 +125,10 @@ impl Watch {
         let text = || format!("{subscription:?} has a message");
         env.trace.event(now, trace::Kind::Client, subscription.client, cost, &bytes, text);
         self.check_delay(oracles, now, endpoints.number)?;
+        if env.setup.policies.shares_logins && is_refusal(&bytes) {
+            self.fail(env, now, endpoints);
+            return Ok(());
+        }
         let (header, received) = self.connection.receive(now, bytes).map_err(|text| Oracle::Watch.violation(text))?;
         oracles.history.acknowledge_watch_message(env, now, self.connection.member, subscription, (header, cost), 0);
         oracles.history.record_notifications(now, &received);

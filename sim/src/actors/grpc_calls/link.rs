@@ -68,6 +68,9 @@ impl Link {
         env.workload_requests += 1;
         self.last += 1;
         let recorded = op.map(|op| oracles.invoke(now, self.number, op));
+        if let Some(request) = recorded.as_ref().filter(|_| !env.is_embedded) {
+            oracles.audit.observe_request(now, self.number, self.last, request, head.token.as_ref());
+        }
         self.requests.insert(self.last, Pending { call, rpc, sent: now, recorded });
         let id = CallId { client: self.number, call: self.last };
         env.send_call(now, head.member, id, (rpc, bytes), head.token.clone(), REQUEST_TIMEOUT);

@@ -9,7 +9,7 @@ use quorate_member::applier::HistoryRead;
 use quorate_member::driver;
 use quorate_member::status::Status;
 
-use super::{CallId, ResumedCall, Subscription, WatchDecision, WatchDelivery};
+use super::{CallId, ResumedCall, Subscription, WatchDecision, WatchDelivery, WatchRevocation};
 use crate::devices::backend::SimSnapshot;
 use crate::plan::workload::Token;
 
@@ -39,7 +39,7 @@ pub struct Actions {
     /// The events behind `watch`.
     pub watch_deliveries: Vec<WatchDelivery>,
     /// The watch streams that end, because their clients have lost their access.
-    pub revoked_streams: Vec<Subscription>,
+    pub revoked_streams: Vec<WatchRevocation>,
     /// Reads of history, each for a task of its own.
     pub history: Vec<HistoryRead<SimSnapshot>>,
     /// Answers to [`Process::transfer`](super::Process::transfer).

@@ -70,6 +70,11 @@ impl Process {
         roster.may_dial(id) && (configured.contains(&id) || !roster.urls_of(id).is_empty())
     }
 
+    /// Returns the URLs at which it would dial `id`.
+    pub(crate) fn urls_of(&self, id: NodeId) -> Vec<String> {
+        self.peers.roster.urls_of(id)
+    }
+
     /// Returns the peers to dial that it has heard of since the previous call. Some of them may be known already.
     pub(crate) fn take_new_peers(&mut self) -> Vec<NodeId> {
         let mut new = std::mem::take(&mut self.peers.new);

@@ -34,6 +34,10 @@ pub(super) struct WatchRequests {
     /// The read index that is to confirm a refusal of the first request.
     confirmation: Option<(RequestId, Authorization)>,
     queue: VecDeque<pb::WatchRequest>,
+    /// The keys of all watchers that were allowed, including those that have ended.
+    allowed: Vec<KeyRange>,
+    /// Whether authentication was on when the latest of them was allowed.
+    is_identified: bool,
 }
 
 impl WatchRequests {
@@ -83,6 +87,19 @@ pub struct WatchDelivery {
     /// The keys of the events.
     pub keys: Vec<Blob>,
     /// The member's state at that time.
+    pub applied: LogIndex,
+}
+
+/// A watch stream that a member has ended, because its client has lost its access.
+#[derive(Clone, Debug)]
+pub struct WatchRevocation {
+    /// The stream.
+    pub subscription: Subscription,
+    /// The client's token, if the member has identified a user by it.
+    pub token: Option<Token>,
+    /// The keys of all watchers that the stream has had.
+    pub ranges: Vec<KeyRange>,
+    /// The state that decided.
     pub applied: LogIndex,
 }
 
@@ -171,6 +188,10 @@ impl Process {
         let applied = self.published.applied;
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
             let range = wire::keys_of(create.key.clone(), create.range_end.clone());
+            if let Some(requests) = self.watch_requests.get_mut(&stream).filter(|_| refused.is_none()) {
+                requests.allowed.extend(watch::keys(&request).filter(|keys| !requests.allowed.contains(keys)));
+                requests.is_identified = self.published.view.auth().is_enabled();
+            }
             actions.watch_decisions.push(WatchDecision { token, range, refused: refused.clone(), applied });
         }
         self.send_to_hub(stream, request, refused.as_ref());
@@ -188,8 +209,10 @@ impl Process {
         self.outboxes.insert(stream, outbox);
         if access.is_err() {
             let subscription = self.streams[&stream];
+            let WatchRequests { token, allowed, is_identified, .. } = &self.watch_requests[&stream];
+            let (token, applied) = (token.clone().filter(|_| *is_identified), self.published.applied);
+            actions.revoked_streams.push(WatchRevocation { subscription, token, ranges: allowed.clone(), applied });
             self.unsubscribe(subscription);
-            actions.revoked_streams.push(subscription);
         }
     }
 

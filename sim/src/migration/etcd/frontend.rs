@@ -57,8 +57,8 @@ impl Etcd {
             let (link, at) = cx.env.reply_arrival(cx.now, cx.env.link_of_watcher(subscription.client));
             cx.env.events.push(at, queue::client(link, 1), Event::WatchMessage { subscription, bytes, cost });
         }
-        for subscription in actions.revoked_streams.drain(..) {
-            cx.env.break_stream(cx.now, subscription);
+        for revocation in actions.revoked_streams.drain(..) {
+            cx.env.break_stream(cx.now, revocation.subscription);
         }
         (actions.applied, actions.used_tokens, actions.watch_decisions, actions.watch_deliveries) = Default::default();
     }

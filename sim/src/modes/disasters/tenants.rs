@@ -3,8 +3,6 @@
 //! Writes arrive in bursts. An accepted write must fit into a state that its member may have had before the burst, so a tenant
 //! exceeds a limit only by its writes in flight. A refused write must not fit into the state after its burst.
 
-mod model;
-
 use std::collections::BTreeMap;
 
 use quorate_api::etcdserverpb as pb;
@@ -15,11 +13,11 @@ use quorate_core::store::Store;
 use quorate_member::rpc::Rpc;
 use quorate_member::status::{Code, Status};
 
-use self::model::{Model, Put};
 use super::cluster::{Stall, TIMEOUT, TrialCluster};
 use super::{Outcome, backup, below};
 use crate::devices::name::Name;
 use crate::env::member::Process;
+use crate::oracles::tenants::{Model, Put};
 use crate::plan::draw::one_of;
 
 const MEMBERS: usize = 3;

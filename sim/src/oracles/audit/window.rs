@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
+use quorate_api::quorate::quota::v1::ListQuotasResponse;
 use quorate_core::auth::Author;
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::request::{Alarm, AlarmKind, Lease, RequestOp, TxnRequest};
-use quorate_core::{LeaseId, LogIndex};
+use quorate_core::{LeaseId, LogIndex, quota};
 use quorate_jepsen::auth::{Access, Monitor};
 use quorate_jepsen::history::Op;
 use quorate_member::status::Status;
@@ -60,7 +61,7 @@ impl Window<'_> {
         }
         match &self.call.request {
             ClientRequest::Op(_, op) => match command(op) {
-                Some(command) => self.some_state_allows(&command),
+                Some(command) => self.some_state_allows(&command).and_then(|()| self.check_quotas(op)),
                 None => {
                     if !is_serializable(op) {
                         self.check_not_stale()?;
@@ -84,6 +85,15 @@ impl Window<'_> {
                 let is_made = if is_made { Ok(()) } else { Err("the log has no such change".into()) };
                 self.some_state_allows(&Command::Auth(command.clone())).and(is_made)
             }
+            ClientRequest::Background(BackgroundTask::Quota(command)) => {
+                let (scope, limit) = match command {
+                    quota::Command::Set(rule) => (&rule.scope, Some(&rule.limit_bytes)),
+                    quota::Command::Remove(scope) => (scope, None),
+                };
+                let is_made = self.states(self.since()).any(|at| self.reference.limits(at).get(scope) == limit);
+                let is_made = if is_made { Ok(()) } else { Err("no state shows this change".into()) };
+                self.any_from(self.arrival.applied.0.min(self.since()), |at| self.allows(at).is_ok()).and(is_made)
+            }
             ClientRequest::Background(task) => {
                 if let Some(command) = task.alarm_command() {
                     return self.some_state_allows(&command).and_then(|()| self.check_alarm_change(&command, bytes));
@@ -91,6 +101,22 @@ impl Window<'_> {
                 self.allows(now).map_err(|error| format!("it should have been denied: {error}"))?;
                 self.check_read(task, bytes)
             }
+        }
+    }
+
+    /// Checks a successful write against the prefix quotas. A member may admit it by the state that it has at the arrival.
+    fn check_quotas(&self, op: &Op) -> Result<(), String> {
+        let fits = |at| self.reference.fits_quotas(op, at, at) != Some(false);
+        self.any_from(self.arrival.applied.0.min(self.since()), fits).map_err(|_| "it exceeds a prefix quota".into())
+    }
+
+    /// Checks that a write that a prefix quota has refused is too large. The member need not wait for the compactions
+    /// that follow the request.
+    pub(super) fn check_overrun(&self) -> Result<(), String> {
+        let oldest = self.states(self.since()).next().unwrap_or(self.applied);
+        match &self.call.request {
+            ClientRequest::Op(_, op) if self.reference.fits_quotas(op, self.applied, oldest) != Some(true) => Ok(()),
+            _ => Err("it fits the prefix quotas".into()),
         }
     }
 
@@ -211,6 +237,13 @@ impl Window<'_> {
                 let is_right = named_alarms(bytes).into_iter().eq(BTreeSet::from_iter(alarms.iter().map(shown)));
                 if is_right { Ok(()) } else { Err(format!("the log implies {alarms:?}")) }
             }
+            BackgroundTask::Quotas => {
+                let (reply, limits) =
+                    (wire::message::<ListQuotasResponse>(bytes.clone()), self.reference.limits(self.applied));
+                let listed = reply.quotas.iter().map(|it| (&it.prefix[..], it.each, it.limit_bytes));
+                let is_right = listed.eq(limits.iter().map(|(scope, limit)| (&scope.prefix[..], scope.each, *limit)));
+                if is_right { Ok(()) } else { Err(format!("the log implies {limits:?}")) }
+            }
             BackgroundTask::Leases => {
                 let leases = self.reference.leases(self.applied);
                 let is_right = listed(bytes).into_iter().eq(leases.iter().copied());
@@ -229,6 +262,11 @@ impl Window<'_> {
         }
         if let ClientRequest::Background(BackgroundTask::Login { name, password }) = &self.call.request {
             self.check_failed_login(name, password, status)?;
+        }
+        if wire::is_prefix_refusal(status) {
+            // The refusal names other keys.
+            self.allows(self.applied).map_err(|error| format!("it should have been denied: {error}"))?;
+            return self.check_not_stale();
         }
         self.check_reason(status)?;
         let denials = [Error::PermissionDenied, Error::UserEmpty];
@@ -318,6 +356,8 @@ impl Window<'_> {
                 | BackgroundTask::RoleList
                 | BackgroundTask::HashKv(_)
                 | BackgroundTask::Defragment
+                | BackgroundTask::Quota(_)
+                | BackgroundTask::Quotas
                 | BackgroundTask::RaiseCorrupt(_)
                 | BackgroundTask::ClearCorrupt(_)
                 | BackgroundTask::Disarm(_) => monitor.authorize(user, Access::Root),

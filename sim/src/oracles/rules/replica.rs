@@ -15,6 +15,7 @@ use quorate_core::{Blob, Instant, LogIndex, NodeId, Term};
 use super::raft::{Context, Step as RaftStep};
 use super::{Breach, Check, Policies, abridged};
 
+mod claims;
 pub(super) mod etcd;
 mod health;
 mod leases;
@@ -87,6 +88,7 @@ pub(super) struct ReplicaRules {
     refusals: Vec<Output>,
     /// Whether the member followed etcd after its previous step.
     follows_etcd: bool,
+    claims: claims::Claims,
     health: health::Health,
     leases: leases::Leases,
     proposals: proposals::Proposals,
@@ -135,6 +137,7 @@ impl ReplicaRules {
         self.snapshots.observe(replica, input);
         self.removals.observe(input);
         self.health.observe(replica, input);
+        self.claims.observe(input);
     }
 
     pub(super) fn check_raft_step(&mut self, replica: &Replica, step: &RaftStep<'_>) -> Check {
@@ -146,6 +149,7 @@ impl ReplicaRules {
         self.proposals.observe_raft(replica, step);
         self.snapshots.observe_raft(step);
         self.leases.observe_raft(step);
+        self.claims.observe_raft(step);
         self.health.check_raft(step)?;
         etcd::check_raft(replica, step)?;
         self.results.check_raft(replica, step);
@@ -153,6 +157,7 @@ impl ReplicaRules {
             for command in commands.iter().filter_map(command) {
                 self.leases.check_proposal(step, &command, replica.applied_index())?;
                 self.health.check_proposal(step, &command)?;
+                claims::check_proposal(replica, step, &command)?;
             }
         }
         Ok(())
@@ -191,6 +196,7 @@ impl ReplicaRules {
         self.snapshots.check(step)?;
         self.removals.check(step)?;
         self.health.check(step)?;
+        self.claims.check(step)?;
         etcd::check(step)?;
 
         let status = replica.raft().status();

@@ -105,6 +105,7 @@ impl Setup {
             Fault::Memory { .. } | Fault::Prioritize { .. } if self.skips_fsync() => {
                 Some("a run without syncs does not support this fault")
             }
+            Fault::Bloat { .. } => self.small_disks.is_none().then_some("the fault needs disks=small"),
             Fault::Outage { place, .. } if place >= self.members => {
                 Some("the place must be less than the number of members")
             }

@@ -84,7 +84,7 @@ fn control_plane(ControlPlane { controllers, objects, page, pause, compaction }:
 }
 
 fn cluster_settings(policies: &Policies) -> String {
-    let Policies { auth, session_ttl, quota_bytes, auto_compaction, lease_bursts, uses_reference } = *policies;
+    let Policies { auth, session_ttl, quota_bytes, auto_compaction, lease_bursts, uses_reference, .. } = *policies;
     format!(
         "authentication {}, session TTL {session_ttl:?}, quota {}, automatic compaction {}, lease bursts {}, \
          reference oracle {}",

@@ -31,6 +31,8 @@ impl Setup {
             quota_bytes: None,
             auto_compaction: None,
             lease_bursts: false,
+            prefix_quotas: false,
+            shares_logins: false,
             uses_reference: false,
         };
         (self.churn, self.contest, self.control_plane, self.late_start) = (None, None, None, None);

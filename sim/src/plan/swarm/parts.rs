@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_core::replica::AutoCompaction;
 
 use super::policies::{RECORDS_BYTES, SESSION_TTL};
-use super::{Mode, Setup, Stream, archive, budget, draw, named_stream, proxy, stream, v2};
+use super::{Mode, Setup, Stream, archive, budget, draw, is_crowded_with, named_stream, proxy, stream, v2};
 use crate::devices::time::SECOND;
 
 /// An optional part of a run.
@@ -26,6 +26,9 @@ pub(in crate::plan) enum Part {
     Proxy,
     Archive,
     FailoverClients,
+    QuietClients,
+    PrefixQuotas,
+    SharedLogins,
 }
 
 impl Part {
@@ -43,10 +46,11 @@ impl Part {
             Self::Quota => "contenders, controllers, disks=small, fsync=off or mode=migration",
             Self::Contenders | Self::Controllers => "quota-bytes, disks=small or fsync=off",
             Self::Archive => "a duration above 120s, fsync=off or mode=migration",
-            Self::V2Clients | Self::FailoverClients => "fsync=off or mode=migration",
-            Self::Auth | Self::AutoCompaction | Self::LeaseBursts | Self::Drills | Self::Budget | Self::Proxy => {
-                "fsync=off"
+            Self::V2Clients | Self::FailoverClients | Self::QuietClients | Self::PrefixQuotas | Self::SharedLogins => {
+                "fsync=off or mode=migration"
             }
+            Self::Auth => "shared-logins or fsync=off",
+            Self::AutoCompaction | Self::LeaseBursts | Self::Drills | Self::Budget | Self::Proxy => "fsync=off",
         }
     }
 }
@@ -70,6 +74,9 @@ impl Setup {
             Part::Proxy => self.proxy.is_some(),
             Part::Archive => self.archive.is_some(),
             Part::FailoverClients => self.has_failover_clients,
+            Part::QuietClients => self.has_quiet_clients,
+            Part::PrefixQuotas => self.policies.prefix_quotas,
+            Part::SharedLogins => self.policies.auth && self.policies.shares_logins,
         }
     }
 
@@ -79,6 +86,7 @@ impl Setup {
         match part {
             Part::Drills => true,
             Part::Admins | Part::V2Clients | Part::FailoverClients => is_ordinary,
+            Part::QuietClients | Part::PrefixQuotas | Part::SharedLogins => is_ordinary,
             Part::LateStart | Part::FormerData => is_ordinary && self.members >= 3,
             Part::Quota => is_ordinary && self.small_disks.is_none(),
             Part::Archive => is_ordinary && self.duration <= archive::DURATION_MAX,
@@ -106,7 +114,10 @@ impl Setup {
                 self.switch(Part::LateStart, true);
                 self.has_former_data = is_on;
             }
-            Part::Auth => (self.policies.auth, self.policies.session_ttl) = (is_on, SESSION_TTL),
+            Part::Auth => {
+                (self.policies.auth, self.policies.session_ttl) = (is_on, SESSION_TTL);
+                self.policies.shares_logins = false;
+            }
             Part::Quota => self.policies.quota_bytes = is_on.then_some(12_000),
             Part::AutoCompaction => {
                 self.policies.auto_compaction = is_on.then_some(AutoCompaction::Periodic(Duration::from_secs(1)));
@@ -120,6 +131,12 @@ impl Setup {
             Part::Proxy => self.proxy = is_on.then(|| self.draw_proxy()),
             Part::Archive => self.archive = is_on.then(|| self.draw_archive()),
             Part::FailoverClients => self.has_failover_clients = is_on,
+            Part::QuietClients => self.has_quiet_clients = is_on,
+            Part::PrefixQuotas => self.policies.prefix_quotas = is_on,
+            Part::SharedLogins => {
+                self.switch(Part::Auth, true);
+                self.policies.shares_logins = is_on;
+            }
         }
         // The reference predicts what the operator and the v2 clients see, and the states that an archive must hold.
         self.policies.uses_reference |=
@@ -148,6 +165,15 @@ impl Setup {
             .extend(added.map(|machine| (stream(self.seed, Stream::Clock, 2_000 + machine).below(1_000 * SECOND), 0)));
         self.clocks.truncate(self.machines());
         self.wall_clocks.resize(self.machines(), 0);
+    }
+
+    /// Draws the parts that a printed schedule lacks unless it lists them, because release 0.4.0 did not have them.
+    pub(super) fn draw_additions(&mut self) {
+        let seed = self.seed;
+        let is_drawn = |name, one_in| named_stream(seed, name).chance(1, one_in) || is_crowded_with(seed, name);
+        self.switch(Part::QuietClients, is_drawn("quiet-clients", 8));
+        self.switch(Part::PrefixQuotas, self.policies.has_operator() && is_drawn("prefix-quotas", 4));
+        self.switch(Part::SharedLogins, self.policies.auth && is_drawn("shared-logins", 2));
     }
 
     /// Gives the run the [services](Part::is_service) of its seed, in place of those that it has.

@@ -27,6 +27,10 @@ pub struct Policies {
     pub auto_compaction: Option<AutoCompaction>,
     /// Many leases expire at the same time.
     pub lease_bursts: bool,
+    /// The operator limits some prefixes.
+    pub prefix_quotas: bool,
+    /// Contenders, administrators, failover clients and quiet clients borrow the tokens of key clients.
+    pub shares_logins: bool,
     /// What members apply is compared with a reference. (`oracles/reference.rs`)
     pub uses_reference: bool,
 }
@@ -56,6 +60,8 @@ impl Policies {
             quota_bytes,
             auto_compaction,
             lease_bursts,
+            prefix_quotas: false,
+            shares_logins: false,
             uses_reference: sampled || auth || quota_bytes.is_some() || auto_compaction.is_some() || lease_bursts,
         }
     }
@@ -75,6 +81,10 @@ impl Policies {
     /// Whether the cluster has an operator ([`crate::plan::workload::operator`]).
     #[must_use]
     pub fn has_operator(&self) -> bool {
-        self.auth || self.quota_bytes.is_some() || self.auto_compaction.is_some() || self.lease_bursts
+        self.auth
+            || self.quota_bytes.is_some()
+            || self.auto_compaction.is_some()
+            || self.lease_bursts
+            || self.prefix_quotas
     }
 }

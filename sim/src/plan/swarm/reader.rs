@@ -150,6 +150,9 @@ impl<'a> Reader<'a> {
 
     fn build(&self, seed: u64, choices: Choices) -> Result<Setup, String> {
         let mut setup = self.draw(seed, choices)?;
+        if !self.is_complete {
+            setup.draw_additions();
+        }
         let switches = self.switches()?;
         let (services, others): (Vec<_>, Vec<_>) = self
             .implied_switches()

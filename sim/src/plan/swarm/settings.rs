@@ -147,10 +147,13 @@ pub(in crate::plan) const SETTINGS: &[Setting] = &[
     switch("lease-bursts", Part::LeaseBursts, "Many leases expire at the same time."),
     switch("v2-clients", Part::V2Clients, "Some clients use the v2 API."),
     switch("failover-clients", Part::FailoverClients, "Some clients choose their member with the failover policy of `quoratectl`."),
+    switch("quiet-clients", Part::QuietClients, "One client only holds a lease and another only watches, also while the cluster is idle."),
     switch("drills", Part::Drills, "The healed cluster must also pass the operator's drills."),
 
     // The cluster
     switch("auth", Part::Auth, "Clients log in, while an operator changes users and roles."),
+    switch("shared-logins", Part::SharedLogins, "Contenders, administrators, failover clients and quiet clients act as users too."),
+    switch("prefix-quotas", Part::PrefixQuotas, "An operator limits the bytes under some prefixes."),
     number("quota-bytes", 1_000..=BYTES_MAX, place!(policies.quota_bytes?), "The backend quota.").of(Part::Quota).off("off"),
     switch("auto-compaction", Part::AutoCompaction, "The members compact their history by themselves."),
     switch("archive", Part::Archive, "The members keep a continuous backup."),

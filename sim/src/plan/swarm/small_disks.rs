@@ -5,6 +5,7 @@ use quorate_core::rng::Rng;
 use super::{Classes, Setup, Stream, pick, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::devices::volume::MIB;
+use crate::plan::draw::below;
 use crate::plan::schedule::{Fault, ScheduledFault};
 
 /// The backend quota. A run with any quota has an operator who frees space and clears alarms, and only clients that
@@ -96,6 +97,13 @@ impl Setup {
             if rng.chance(1, 2) && is_allowed && at < self.duration {
                 self.schedule.push(ScheduledFault { at, fault });
             }
+        }
+        // A rebuild needs a quorum with room, and a store that has grown before it shrinks.
+        if self.has_ample_majority() && self.members >= 3 {
+            let rng = &mut space_stream(self.seed, 1_004);
+            let at = (self.duration / 6 + rng.below(self.duration / 3)) / MICRO * MICRO;
+            let fault = Fault::Bloat { member: below(rng, self.members), room: (24 + rng.below(12)) * MIB };
+            self.schedule.push(ScheduledFault { at, fault });
         }
         self.schedule.sort_by_key(|fault| fault.at);
     }

@@ -1,12 +1,13 @@
-//! Requests that are not about keys: logins, users and roles, alarms, lists of leases, hashes, defragmentation.
+//! Requests that are not about keys: logins, users and roles, alarms, quotas, lists of leases, hashes, defragmentation.
 
 use bytes::Bytes;
 use prost::Message as _;
+use quorate_api::quorate::quota::v1::{ListQuotasRequest, RemoveQuotaRequest, SetQuotaRequest};
 use quorate_api::{authpb, etcdserverpb as pb};
 use quorate_core::auth::{Allows, AuthCommand, Permission};
 use quorate_core::command::Command;
 use quorate_core::request::{Alarm, AlarmKind};
-use quorate_core::{LeaseId, NodeId, Revision};
+use quorate_core::{LeaseId, NodeId, Revision, quota};
 use quorate_member::rpc::Rpc;
 
 use crate::plan::wire;
@@ -47,6 +48,10 @@ pub enum BackgroundTask {
     HashKv(Option<Revision>),
     /// Defragments the storage.
     Defragment,
+    /// Sets or removes a prefix quota.
+    Quota(quota::Command),
+    /// Asks for all prefix quotas.
+    Quotas,
 }
 
 impl BackgroundTask {
@@ -87,6 +92,11 @@ impl BackgroundTask {
             Self::HashKv(None) => "endpoint hashkv".into(),
             Self::HashKv(Some(revision)) => format!("endpoint hashkv rev={revision}"),
             Self::Defragment => "defrag".into(),
+            Self::Quota(quota::Command::Set(rule)) => {
+                format!("quota set {} {}", describe_scope(&rule.scope), rule.limit_bytes)
+            }
+            Self::Quota(quota::Command::Remove(scope)) => format!("quota remove {}", describe_scope(scope)),
+            Self::Quotas => "quota list".into(),
         }
     }
 
@@ -123,6 +133,8 @@ impl BackgroundTask {
                 (Rpc::HashKv, pb::HashKvRequest { revision }.encode_to_vec())
             }
             Self::Defragment => (Rpc::Defragment, pb::DefragmentRequest {}.encode_to_vec()),
+            Self::Quota(command) => change_quota(command.clone()),
+            Self::Quotas => (Rpc::ListQuotas, ListQuotasRequest {}.encode_to_vec()),
         };
         (rpc, bytes.into())
     }
@@ -135,6 +147,21 @@ impl BackgroundTask {
             Self::RaiseCorrupt(member) => Some(Command::RaiseAlarm(Alarm { kind: AlarmKind::Corrupt, member })),
             Self::ClearCorrupt(member) => Some(Command::ClearAlarm(Alarm { kind: AlarmKind::Corrupt, member })),
             _ => None,
+        }
+    }
+}
+
+fn describe_scope(quota::Scope { prefix, each }: &quota::Scope) -> String {
+    format!("{}{}", if *each { "--each " } else { "" }, prefix.escape_ascii())
+}
+
+fn change_quota(command: quota::Command) -> (Rpc, Vec<u8>) {
+    match command {
+        quota::Command::Set(quota::Rule { scope: quota::Scope { prefix, each }, limit_bytes }) => {
+            (Rpc::SetQuota, SetQuotaRequest { prefix: prefix.into(), each, limit_bytes }.encode_to_vec())
+        }
+        quota::Command::Remove(quota::Scope { prefix, each }) => {
+            (Rpc::RemoveQuota, RemoveQuotaRequest { prefix: prefix.into(), each }.encode_to_vec())
         }
     }
 }

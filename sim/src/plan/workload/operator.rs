@@ -1,4 +1,4 @@
-//! An operator of the cluster: changes users and roles, frees space, clears alarms, compares hashes and defragments.
+//! An operator of the cluster: changes users, roles and prefix quotas, frees space, clears alarms, compares hashes and defragments.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use quorate_core::auth::{Allows, AuthCommand, Permission};
 use quorate_core::error::Error;
 use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
-use quorate_core::{Blob, LeaseId, NodeId, Revision, Ttl};
+use quorate_core::{Blob, LeaseId, NodeId, Revision, Ttl, quota};
 use quorate_jepsen::history::Op;
 
 use super::background_task::BackgroundTask;
@@ -70,7 +70,7 @@ impl Operator {
     #[must_use]
     pub fn new(rng: Rng, policies: Policies, keys: u64) -> Self {
         let credentials = Credentials::of_root(rng.split(1));
-        let setup_commands = if policies.auth { setup_commands(keys) } else { VecDeque::new() };
+        let setup_commands = if policies.auth { setup_commands(keys, policies) } else { VecDeque::new() };
         Self {
             rng,
             policies,
@@ -106,6 +106,9 @@ impl Operator {
         self.hash_round = None;
         if !self.alarms.is_empty() || (self.policies.quota_bytes.is_some() && self.rng.chance(1, 8)) {
             return self.free_space(newest);
+        }
+        if self.policies.prefix_quotas && self.rng.chance(1, 4) {
+            return self.manage_quotas(newest);
         }
         match self.rng.below(100) {
             0..10 if self.policies.lease_bursts => {
@@ -168,6 +171,24 @@ impl Operator {
             }
             _ => Task::Background(BackgroundTask::Alarms),
         }
+    }
+
+    /// Limits some keys of the key clients. No rule covers the first key, because the final phase must be able to write it.
+    fn manage_quotas(&mut self, newest: Revision) -> Task {
+        let number = 1 + self.rng.below(self.keys - 1);
+        let mut prefix = format!("k{number:03}").into_bytes();
+        prefix.truncate(prefix.len() - below(&mut self.rng, 1 + number.ilog10() as usize));
+        let scope = quota::Scope { prefix, each: self.rng.chance(1, 3) };
+        let command = match self.rng.below(10) {
+            0 => return Task::Op(Op::Compact(newest)),
+            1 => return Task::Background(BackgroundTask::Quotas),
+            2..4 => quota::Command::Remove(scope),
+            _ => {
+                let limit_bytes = one_of(&mut self.rng, &[60, 200, 800]) + self.rng.below(200);
+                quota::Command::Set(quota::Rule { scope, limit_bytes })
+            }
+        };
+        Task::Background(BackgroundTask::Quota(command))
     }
 
     fn change_users(&mut self) -> BackgroundTask {
@@ -266,7 +287,7 @@ pub fn everything() -> KeyRange {
 }
 
 /// Creates users and roles with which most clients can do most things, and turns authentication on.
-fn setup_commands(keys: u64) -> VecDeque<AuthCommand> {
+fn setup_commands(keys: u64, policies: Policies) -> VecDeque<AuthCommand> {
     let mut commands = VecDeque::new();
     let add = |name: &str, password: &str| AuthCommand::UserAdd {
         name: name.into(),
@@ -278,8 +299,12 @@ fn setup_commands(keys: u64) -> VecDeque<AuthCommand> {
     commands.extend(ROLES.iter().map(|role| AuthCommand::RoleAdd((*role).into())));
     let middle = format!("k{:03}", keys / 2);
     let grants = [("r0", Allows::ReadWrite, "l"), ("r1", Allows::Read, "l"), ("r2", Allows::Write, middle.as_str())];
-    commands.extend(grants.map(|(role, allows, end)| {
-        let (key, range_end) = (Blob::copy(b"k"), Blob::copy(end.as_bytes()));
+    // The keys of contenders, failover clients and quiet clients lie in this range.
+    let shared = [("r0", Allows::ReadWrite, "a", "g"), ("r1", Allows::Read, "a", "g")];
+    let shared = shared.into_iter().filter(|_| policies.shares_logins);
+    let grants = grants.into_iter().map(|(role, allows, end)| (role, allows, "k", end)).chain(shared);
+    commands.extend(grants.map(|(role, allows, start, end)| {
+        let (key, range_end) = (Blob::copy(start.as_bytes()), Blob::copy(end.as_bytes()));
         let permission = Some(Permission { allows, key, range_end });
         AuthCommand::RoleGrantPermission { role: role.into(), permission }
     }));

@@ -9,6 +9,12 @@ use super::watcher::{Notification, WatchOptions, Watcher};
 use crate::devices::time::Nanos;
 use crate::plan::wire;
 
+/// Whether `message` refuses the creation of a watcher.
+pub(crate) fn is_refusal(message: &Bytes) -> bool {
+    let response: pb::WatchResponse = wire::message(message.clone());
+    response.created && response.canceled
+}
+
 /// A watch over all its connections.
 #[derive(Clone, Debug)]
 pub struct WatchConnection {

@@ -7,10 +7,10 @@ const CHANGE_BYTES: u64 = 64;
 
 /// A put in a request.
 #[derive(Clone, Debug)]
-pub(super) struct Put {
-    pub(super) key: String,
+pub(crate) struct Put {
+    pub(crate) key: String,
     /// The size of the value, or `None` if the put keeps the current value.
-    pub(super) bytes: Option<usize>,
+    pub(crate) bytes: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -21,52 +21,78 @@ struct Change {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Model {
+pub(crate) struct Model {
     /// The limit for each prefix, and whether it is for each child.
-    pub(super) rules: BTreeMap<(String, bool), u64>,
+    pub(crate) rules: BTreeMap<(String, bool), u64>,
     /// The changes of each key, oldest first.
     changes: BTreeMap<String, Vec<Change>>,
-    pub(super) revision: i64,
-    pub(super) compacted: i64,
+    pub(crate) revision: i64,
+    pub(crate) compacted: i64,
 }
 
 impl Model {
-    pub(super) fn put(&mut self, put: &Put, revision: i64) {
-        let change = Change { revision, bytes: Some(self.value_bytes(put)) };
-        self.changes.entry(put.key.clone()).or_default().push(change);
+    pub(crate) fn put(&mut self, put: &Put, revision: i64) {
+        self.record(put.key.clone(), Some(self.value_bytes(put)), revision);
+    }
+
+    /// Records a put of a value with this many `bytes`, or a delete.
+    pub(crate) fn record(&mut self, key: String, bytes: Option<usize>, revision: i64) {
+        self.changes.entry(key).or_default().push(Change { revision, bytes });
         self.revision = self.revision.max(revision);
     }
 
-    pub(super) fn delete(&mut self, prefix: &str, revision: i64) {
+    /// Returns the keys that `rules` cover, as they were at `revision`.
+    pub(crate) fn as_of(&self, revision: i64, compacted: i64, rules: BTreeMap<(String, bool), u64>) -> Self {
+        let covered = self.changes.iter().filter(|(key, _)| rules.keys().any(|rule| group(rule, key).is_some()));
+        let earlier = |changes: &[Change]| changes[..changes.partition_point(|it| it.revision <= revision)].to_vec();
+        let changes = covered.map(|(key, changes)| (key.clone(), earlier(changes))).collect();
+        Self { rules, changes, revision, compacted }
+    }
+
+    /// Forgets the changes that no longer count once revision `compacted` is compacted.
+    pub(crate) fn prune(&mut self, compacted: i64) {
+        for changes in self.changes.values_mut() {
+            changes.drain(..changes.partition_point(|change| change.revision <= compacted).saturating_sub(1));
+        }
+    }
+
+    pub(crate) fn delete(&mut self, prefix: &str, revision: i64) {
         for key in self.live_keys().into_iter().filter(|key| key.starts_with(prefix)) {
             self.changes.entry(key).or_default().push(Change { revision, bytes: None });
         }
         self.revision = revision;
     }
 
-    pub(super) fn live_keys(&self) -> Vec<String> {
+    pub(crate) fn live_keys(&self) -> Vec<String> {
         self.changes.keys().filter(|key| self.current_bytes(key).is_some()).cloned().collect()
     }
 
     /// Returns whether the rules allow a request that makes exactly these puts.
-    pub(super) fn allows(&self, puts: &[Put]) -> bool {
+    pub(crate) fn allows(&self, puts: &[Put]) -> bool {
+        self.allows_each(&[puts.to_vec()])
+    }
+
+    /// Returns whether the rules allow a txn that makes the puts of any one of these `paths`.
+    pub(crate) fn allows_each(&self, paths: &[Vec<Put>]) -> bool {
+        let puts = || paths.iter().flatten();
         self.rules.iter().all(|(rule, limit)| {
-            BTreeSet::from_iter(puts.iter().filter_map(|put| group(rule, &put.key))).into_iter().all(|name| {
-                let own = || puts.iter().filter(|put| group(rule, &put.key) == Some(name));
-                let added: u64 = own().map(|put| cost(&put.key, self.value_bytes(put))).sum();
-                let are_updates = own().all(|put| self.current_bytes(&put.key).is_some());
+            BTreeSet::from_iter(puts().filter_map(|put| group(rule, &put.key))).into_iter().all(|name| {
+                let is_own = |put: &&Put| group(rule, &put.key) == Some(name);
+                let size = |put: &Put| cost(&put.key, self.value_bytes(put));
+                let added = paths.iter().map(|path| path.iter().filter(is_own).map(size).sum()).fold(0, u64::max);
+                let are_updates = puts().filter(is_own).all(|put| self.current_bytes(&put.key).is_some());
                 self.usage(rule, name) + added <= if are_updates { 2 * limit } else { *limit }
             })
         })
     }
 
     /// Returns the highest usage that `rule` limits.
-    pub(super) fn highest_usage(&self, rule: &(String, bool)) -> u64 {
+    pub(crate) fn highest_usage(&self, rule: &(String, bool)) -> u64 {
         self.changes.keys().filter_map(|key| group(rule, key)).map(|name| self.usage(rule, name)).max().unwrap_or(0)
     }
 
     /// Returns the bytes of the keys that `rule` counts under `name`.
-    pub(super) fn usage(&self, rule: &(String, bool), name: &str) -> u64 {
+    pub(crate) fn usage(&self, rule: &(String, bool), name: &str) -> u64 {
         let keys = self.changes.iter().filter(|(key, _)| group(rule, key) == Some(name));
         let bytes = keys.flat_map(|(key, changes)| {
             let (old, new) = changes.split_at(changes.partition_point(|change| change.revision <= self.compacted));
