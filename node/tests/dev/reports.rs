@@ -30,7 +30,7 @@ fn the_reports_have_the_output_as_text() {
     let json: Value = serde_json::from_str(&json).unwrap();
     assert!(json["passed"] == false && json["seeds_left"] == 3 && json["failure"].is_null(), "{json}");
     let command = json["seeds"][1]["failure"]["command"].as_str().unwrap();
-    assert!(command.starts_with("quorate dev --chaos --seed=5 --members=1 -- sh -c 'mkdir "), "{command}");
+    assert!(command.starts_with("quorate dev --chaos --seed=5 --members=1 -- sh -c \"mkdir "), "{command}");
 }
 
 #[test]

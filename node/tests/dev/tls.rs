@@ -12,7 +12,10 @@ use super::parent::{Dev, request};
 
 /// Returns the client's files that the banner names.
 fn files(dev: &Dev) -> Files {
-    let file = |name| Some(dev.output().split_once(&format!("ETCDCTL_{name}='"))?.1.split_once('\'')?.0.into());
+    let file = |name| {
+        let words = shlex::split(dev.output().split_once(&format!("ETCDCTL_{name}="))?.1.lines().next()?)?;
+        Some(words.first()?.into())
+    };
     Files { cert: file("CERT"), key: file("KEY"), trusted_ca: file("CACERT") }
 }
 
