@@ -66,7 +66,7 @@ macro_rules! tests {
 
 pub(crate) mod archive;
 mod budget;
-pub mod explore;
+pub(crate) mod explore;
 pub(crate) mod in_memory;
 pub(crate) mod member;
 mod proxy;

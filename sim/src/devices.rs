@@ -3,13 +3,13 @@
 //!
 //! Each device can fail in the ways that a real one does. Devices do not depend on the rest of the simulator.
 
-pub mod backend;
+pub(crate) mod backend;
 pub(crate) mod bucket;
-pub mod clock;
-pub mod disk;
+pub(crate) mod clock;
+pub(crate) mod disk;
 pub(crate) mod name;
-pub mod network;
+pub(crate) mod network;
 pub(crate) mod reseed;
-pub mod time;
-pub mod trace;
+pub(crate) mod time;
+pub(crate) mod trace;
 pub(crate) mod volume;

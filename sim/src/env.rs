@@ -36,13 +36,13 @@ pub(crate) mod event;
 pub(crate) mod frames;
 pub(crate) mod links;
 pub(crate) mod machine;
-pub mod member;
+pub(crate) mod member;
 pub(crate) mod migration;
 mod page_cache;
 mod processes;
 pub(crate) mod recorder;
 pub(crate) mod situations;
-pub mod timeline;
+pub(crate) mod timeline;
 pub(crate) mod totals;
 mod transport;
 

@@ -1,5 +1,5 @@
 //! Tools that explain a failed run: they shrink it, find the time of its cause, and render it as a web page.
 
-pub mod page;
-pub mod shrink;
-pub mod story;
+pub(crate) mod page;
+pub(crate) mod shrink;
+pub(crate) mod story;

@@ -107,29 +107,5 @@ pub use env::totals::Totals;
 #[cfg(madsim)]
 pub use madsim;
 pub use oracles::{Class, Oracle, Violation};
-pub use plan::schedule::{Fault, Impairment, ScheduledFault};
+pub use plan::schedule::{Ailment, Fault, Impairment, ParseError, ScheduledFault, Storage};
 pub use plan::scheduler::Scheduler;
-
-// The rest is public only for the `quorate-sim` program.
-
-/// The oracles.
-pub mod check {
-    pub use crate::oracles::*;
-}
-
-/// The protobuf form of the simulated clients' requests.
-pub mod wire {
-    pub use crate::plan::recorded::*;
-    pub use crate::plan::wire::*;
-}
-
-pub use self::{
-    components::explore,
-    devices::{backend, clock, disk, network, time, trace},
-    env::{member, timeline},
-    explain::{page, shrink, story},
-    modes::{report, run},
-    plan::{call, schedule, script, swarm, text_file, workload},
-};
-#[cfg(feature = "mutants")]
-pub use self::{modes::mutants, oracles::rules::ignore_rules};

@@ -6,7 +6,7 @@ mod failover;
 pub(crate) mod kinds;
 mod liveness;
 #[cfg(feature = "mutants")]
-pub mod mutants;
-pub mod report;
-pub mod run;
+pub(crate) mod mutants;
+pub(crate) mod report;
+pub(crate) mod run;
 pub(crate) mod side_runs;

@@ -7,19 +7,19 @@
 //! deadline or the model of a policy. The caller passes the verdict to `Suspicions::tolerate`, so that the run continues.
 //!
 //! Mutants of the oracles show that their tests notice a missed violation: see `oracles/blindness.rs` and
-//! `tests/blindness.rs`.
+//! `src/tests/blindness.rs`.
 
 use std::fmt;
 
 mod all;
 pub(crate) mod archive;
-pub mod audit;
+pub(crate) mod audit;
 #[cfg(all(test, feature = "mutants"))]
 mod blindness;
-pub mod cache;
+pub(crate) mod cache;
 pub(crate) mod catch_up;
 pub(crate) mod class;
-pub mod consensus;
+pub(crate) mod consensus;
 mod copies;
 mod decided;
 pub(crate) mod disk_space;
@@ -27,43 +27,43 @@ pub(crate) mod divergence;
 pub(crate) mod failover;
 #[cfg(test)]
 mod fixtures;
-pub mod header;
+pub(crate) mod header;
 pub(crate) mod history;
 pub(crate) mod incremental_check;
-pub mod leadership;
-pub mod lease;
-pub mod level;
+pub(crate) mod leadership;
+pub(crate) mod lease;
+pub(crate) mod level;
 pub(crate) mod liveness;
-pub mod lock;
+pub(crate) mod lock;
 pub(crate) mod lost_state;
 mod members;
-pub mod membership;
-pub mod memory;
+pub(crate) mod membership;
+pub(crate) mod memory;
 pub(crate) mod missed_write;
 mod oracle;
 pub(crate) mod panics;
-pub mod proxy;
+pub(crate) mod proxy;
 pub(crate) mod quorum_budget;
-pub mod reads;
-pub mod reference;
-pub mod reload;
+pub(crate) mod reads;
+pub(crate) mod reference;
+pub(crate) mod reload;
 mod repeated_snapshots;
-pub mod replication;
+pub(crate) mod replication;
 mod requests;
 pub(crate) mod rest;
-pub mod restart;
+pub(crate) mod restart;
 pub(crate) mod rules;
-pub mod sequence;
-pub mod space;
-pub mod starvation;
+pub(crate) mod sequence;
+pub(crate) mod space;
+pub(crate) mod starvation;
 pub(crate) mod storage;
 pub(crate) mod tenants;
-pub mod terms;
-pub mod transfer;
+pub(crate) mod terms;
+pub(crate) mod transfer;
 pub(crate) mod v2;
-pub mod validation;
-pub mod votes;
-pub mod watch;
+pub(crate) mod validation;
+pub(crate) mod votes;
+pub(crate) mod watch;
 
 pub(crate) use all::Oracles;
 pub use class::Class;
@@ -101,4 +101,4 @@ impl fmt::Display for Violation {
 }
 
 /// The result of every check.
-pub type Verdict = Result<(), Violation>;
+pub(crate) type Verdict = Result<(), Violation>;

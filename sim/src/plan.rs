@@ -4,19 +4,19 @@
 //! schedules events or looks at a running member.
 
 pub(crate) mod addresses;
-pub mod call;
+pub(crate) mod call;
 pub(crate) mod draw;
 pub(crate) mod migration;
 mod planned;
 pub(crate) mod recorded;
 #[cfg(test)]
 mod reference;
-pub mod schedule;
+pub(crate) mod schedule;
 pub(crate) mod scheduler;
-pub mod script;
-pub mod swarm;
-pub mod text_file;
+pub(crate) mod script;
+pub(crate) mod swarm;
+pub(crate) mod text_file;
 mod thresholds;
 pub(crate) mod wire;
 pub(crate) mod words;
-pub mod workload;
+pub(crate) mod workload;

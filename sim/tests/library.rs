@@ -8,7 +8,7 @@ use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::{Revision, Ttl};
 use quorate_jepsen::history::{Op, Response};
 use quorate_sim::cluster::{Client, Cluster, Config, Ended, Failure, Watch, simulate};
-use quorate_sim::schedule::{Fault, ScheduledFault};
+use quorate_sim::{Fault, ScheduledFault};
 
 #[path = "../examples/ticket_office.rs"]
 mod ticket_office;

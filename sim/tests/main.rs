@@ -4,17 +4,8 @@
 //! pass its module name, for example `--test all seeds::`.
 
 mod cli;
-mod crash_loop;
-mod determinism;
-mod discarded_log;
-mod flat;
 mod library;
 mod nodes;
-mod page;
-mod proxy;
 mod results;
 mod scenarios;
-mod schedules;
-mod script;
 mod search;
-mod seeds;

@@ -10,7 +10,7 @@ mod scenario;
 use quorate_core::knob::Knob;
 
 use self::run::Run;
-pub use self::scenario::Scenario;
+pub(crate) use self::scenario::Scenario;
 use self::scenario::Step;
 use crate::components::Outcome;
 use crate::devices::name::Roster;
@@ -19,7 +19,7 @@ use crate::oracles::{Oracle, Verdict, Violation};
 
 /// The result of a search.
 #[derive(Debug, Default)]
-pub struct Explored {
+pub(crate) struct Explored {
     /// The number of runs that have passed.
     pub runs: u64,
     /// The first violation, with the scenario that replays it.
@@ -30,7 +30,7 @@ pub struct Explored {
 
 /// Performs the runs that add exactly `deviations` to `scenario`. They are divided into `parts` by their first deviation.
 #[must_use]
-pub fn explore(scenario: &Scenario, deviations: usize, (part, parts): (u64, u64)) -> Explored {
+pub(crate) fn explore(scenario: &Scenario, deviations: usize, (part, parts): (u64, u64)) -> Explored {
     let mut scenario = scenario.clone();
     on_own_thread(move || {
         Knob::OfferLapseRounds.set(2);

@@ -161,12 +161,12 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// All generations of a member's applied state. Clones are handles of the same disk.
 #[derive(Clone, Debug)]
-pub struct SimBackends(Arc<Mutex<Store>>);
+pub(crate) struct SimBackends(Arc<Mutex<Store>>);
 
 impl SimBackends {
     /// No generations. A flush ends after `flush_batches` batches on average.
     #[must_use]
-    pub fn new(rng: Rng, flush_batches: u64) -> Self {
+    pub(crate) fn new(rng: Rng, flush_batches: u64) -> Self {
         Self(Arc::new(Mutex::new(Store {
             generations: BTreeMap::new(),
             stamp: None,
@@ -251,7 +251,7 @@ impl SimBackends {
     }
 
     /// Replaces all random streams.
-    pub fn reseed(&self, sample: u64) {
+    pub(crate) fn reseed(&self, sample: u64) {
         let store = &mut *lock(&self.0);
         store.rng = reseeded(&store.rng, sample);
         for generation in store.generations.values() {
@@ -281,7 +281,7 @@ impl SimBackends {
     }
 
     /// Stalls or resumes the disk. Returns whether the next commit has to wait for it.
-    pub fn stall(&self, is_stalled: bool) -> bool {
+    pub(crate) fn stall(&self, is_stalled: bool) -> bool {
         let store = lock(&self.0);
         store.generations.values().fold(false, |waits, generation| {
             let state = &mut *lock(generation);
@@ -293,7 +293,7 @@ impl SimBackends {
     }
 
     /// Simulates a crash. Each generation reverts to a random batch, no older than its last durable one.
-    pub fn crash(&self) {
+    pub(crate) fn crash(&self) {
         let store = &mut *lock(&self.0);
         for generation in store.generations.values_mut() {
             lock(generation).crash();
@@ -302,7 +302,7 @@ impl SimBackends {
     }
 
     /// The disk is replaced by an empty one.
-    pub fn wipe(&self) {
+    pub(crate) fn wipe(&self) {
         let store = &mut *lock(&self.0);
         (store.generations, store.stamp, store.is_force_spent) = (BTreeMap::new(), None, false);
         store.errors.clear();
@@ -315,7 +315,7 @@ impl SimBackends {
 
     /// Returns another disk with the same contents.
     #[must_use]
-    pub fn copy(&self) -> Self {
+    pub(crate) fn copy(&self) -> Self {
         let mut store = Store { removed: Vec::new(), errors: BTreeSet::new(), ..lock(&self.0).clone() };
         for rows in store.generations.values_mut() {
             let copy = lock(rows).clone();
@@ -326,14 +326,14 @@ impl SimBackends {
 
     /// Lists the complete generations and the stamp of the log.
     #[must_use]
-    pub fn inventory(&self) -> Inventory {
+    pub(crate) fn inventory(&self) -> Inventory {
         let store = lock(&self.0);
         let complete = store.generations.iter().filter(|(_, rows)| lock(rows).is_complete);
         Inventory { generations: complete.map(|(id, _)| *id).collect(), stamp: store.stamp, has_leftovers: false }
     }
 
     /// Stores the stamp of the log durably.
-    pub fn set_stamp(&self, stamp: Stamp) {
+    pub(crate) fn set_stamp(&self, stamp: Stamp) {
         lock(&self.0).stamp = Some(stamp);
     }
 
@@ -348,7 +348,7 @@ impl SimBackends {
     }
 
     /// Damages all generations, so that none can be opened any more.
-    pub fn corrupt(&self) {
+    pub(crate) fn corrupt(&self) {
         for generation in lock(&self.0).generations.values() {
             lock(generation).is_corrupt = true;
         }
@@ -384,19 +384,19 @@ impl SimBackends {
 
     /// Returns the number of distinct batches that have open snapshots.
     #[must_use]
-    pub fn versions_read(&self) -> usize {
+    pub(crate) fn versions_read(&self) -> usize {
         lock(&self.0).generations.values().map(|rows| lock(rows).snapshots.len()).sum()
     }
 
     /// Whether all rows of this generation are there.
     #[must_use]
-    pub fn is_complete(&self, generation: Generation) -> bool {
+    pub(crate) fn is_complete(&self, generation: Generation) -> bool {
         lock(&self.0).generations.get(&generation).is_some_and(|rows| lock(rows).is_complete)
     }
 
     /// The oldest state that a process may find after a crash; `None` if it will find none.
     #[must_use]
-    pub fn durable(&self) -> Option<LogIndex> {
+    pub(crate) fn durable(&self) -> Option<LogIndex> {
         let store = lock(&self.0);
         let usable = store.generations.values().map(|rows| lock(rows)).filter(|it| it.is_complete && !it.is_corrupt);
         usable.filter_map(|rows| rows.batches.values().next().copied()).min()
@@ -404,7 +404,7 @@ impl SimBackends {
 
     /// A hash over everything ever committed.
     #[must_use]
-    pub fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         lock(&self.0).digest.get()
     }
 }
@@ -472,7 +472,7 @@ impl Backends for SimBackends {
 
 /// One open generation.
 #[derive(Debug)]
-pub struct SimBackend {
+pub(crate) struct SimBackend {
     rows: Shared,
     store: Arc<Mutex<Store>>,
 }
@@ -540,7 +540,7 @@ impl Backend for SimBackend {
 
 /// A generation while a snapshot's rows come in.
 #[derive(Debug)]
-pub struct SimFilling {
+pub(crate) struct SimFilling {
     /// The disk space that the rows can take, unless more is freed meanwhile.
     room: u64,
     store: Arc<Mutex<Store>>,
@@ -573,7 +573,7 @@ impl Filling for SimFilling {
 
 /// The rows as of one batch.
 #[derive(Debug)]
-pub struct SimSnapshot {
+pub(crate) struct SimSnapshot {
     rows: Shared,
     batch: u64,
 }

@@ -6,13 +6,13 @@ use quorate_core::Instant;
 use crate::devices::time::{Nanos, SECOND};
 
 /// Maximum drift of a monotonic clock, in parts per million: more than we assume of real machines.
-pub const DRIFT_PPM_MAX: i64 = 50_000;
+pub(crate) const DRIFT_PPM_MAX: i64 = 50_000;
 
 const MILLION: u64 = 1_000_000;
 
 /// A clock that never runs backwards, with a rate that may change.
 #[derive(Clone, Debug)]
-pub struct Clock {
+pub(crate) struct Clock {
     since: Nanos,
     shown: u64,
     ppm: i64,
@@ -24,14 +24,14 @@ impl Clock {
     /// # Panics
     /// If `ppm` is beyond [`DRIFT_PPM_MAX`].
     #[must_use]
-    pub fn new(now: Nanos, offset: u64, ppm: i64) -> Self {
+    pub(crate) fn new(now: Nanos, offset: u64, ppm: i64) -> Self {
         assert!(ppm.abs() <= DRIFT_PPM_MAX, "a rate of {ppm} ppm is beyond the declared drift");
         Self { since: now, shown: offset, ppm }
     }
 
     /// What the clock shows at true time `now`.
     #[must_use]
-    pub fn read(&self, now: Nanos) -> Instant {
+    pub(crate) fn read(&self, now: Nanos) -> Instant {
         // Two steps keep the products within 64 bits. Every event calls this, and 128 bits would be slower.
         let passed = now.saturating_sub(self.since);
         Instant(self.shown + passed / MILLION * self.rate() + passed % MILLION * self.rate() / MILLION)
@@ -39,7 +39,7 @@ impl Clock {
 
     /// The first true time at which the clock shows at least `shown`; `None` for [`Instant::FAR`] and the like.
     #[must_use]
-    pub fn when(&self, shown: Instant) -> Option<Nanos> {
+    pub(crate) fn when(&self, shown: Instant) -> Option<Nanos> {
         let Some(ahead) = shown.0.checked_sub(self.shown) else { return Some(self.since) };
         let rest = (ahead % self.rate() * MILLION).div_ceil(self.rate());
         let passed = (ahead / self.rate()).checked_mul(MILLION)?.checked_add(rest)?;
@@ -53,12 +53,12 @@ impl Clock {
 
     /// Its drift in parts per million; positive if it runs fast.
     #[must_use]
-    pub fn ppm(&self) -> i64 {
+    pub(crate) fn ppm(&self) -> i64 {
         self.ppm
     }
 
     /// Changes the rate from `now` on; what it shows stays continuous.
-    pub fn set_rate(&mut self, now: Nanos, ppm: i64) {
+    pub(crate) fn set_rate(&mut self, now: Nanos, ppm: i64) {
         *self = Self::new(now, self.read(now).0, ppm);
     }
 }
@@ -68,20 +68,20 @@ const BEGINNING: i64 = 1_700_000_000;
 
 /// A machine's wall clock. It has an offset from the true time, and jumps when somebody sets it.
 #[derive(Clone, Copy, Debug)]
-pub struct WallClock {
+pub(crate) struct WallClock {
     ahead: i64,
 }
 
 impl WallClock {
     /// A clock that is `ahead` seconds ahead of the true time.
     #[must_use]
-    pub fn new(ahead: i64) -> Self {
+    pub(crate) fn new(ahead: i64) -> Self {
         Self { ahead }
     }
 
     /// The Unix seconds that it shows at simulated time `now`.
     #[must_use]
-    pub fn read(&self, now: Nanos) -> u64 {
+    pub(crate) fn read(&self, now: Nanos) -> u64 {
         u64::try_from(BEGINNING.saturating_add(self.ahead)).unwrap_or(0) + now / SECOND
     }
 
@@ -91,7 +91,7 @@ impl WallClock {
     }
 
     /// Sets it forward by `by` seconds, or back if `by` is negative.
-    pub fn jump(&mut self, by: i64) {
+    pub(crate) fn jump(&mut self, by: i64) {
         self.ahead = self.ahead.saturating_add(by);
     }
 }

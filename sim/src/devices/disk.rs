@@ -16,7 +16,7 @@ use crate::devices::trace::Digest;
 mod durable_log;
 mod file;
 
-pub use durable_log::DurableLog;
+pub(crate) use durable_log::DurableLog;
 use durable_log::FRAME_BYTES;
 use file::{Change, File, SECTOR};
 
@@ -174,18 +174,18 @@ impl DiskState {
 
 /// A disk with one directory. Clones are handles to the same disk, so the log and the simulation can share it.
 #[derive(Clone, Debug, Default)]
-pub struct SimDisk(Rc<RefCell<DiskState>>);
+pub(crate) struct SimDisk(Rc<RefCell<DiskState>>);
 
 impl SimDisk {
     /// An empty disk.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
     /// The power fails. Each page keeps any of its versions since the last sync, and each unsynced change of the
     /// directory may be lost. Returns the number of bytes that differ from what programs could read before.
-    pub fn power_cut(&self, rng: &mut Rng) -> u64 {
+    pub(crate) fn power_cut(&self, rng: &mut Rng) -> u64 {
         let state = &mut *self.0.borrow_mut();
         let mut names = std::mem::take(&mut state.durable_names);
         let before = std::mem::take(&mut state.names);
@@ -213,7 +213,7 @@ impl SimDisk {
 
     /// Returns another disk with the same contents.
     #[must_use]
-    pub fn copy(&self) -> Self {
+    pub(crate) fn copy(&self) -> Self {
         self.0.borrow().copy()
     }
 
@@ -246,13 +246,13 @@ impl SimDisk {
     }
 
     /// The disk is replaced by an empty one.
-    pub fn wipe(&self) {
+    pub(crate) fn wipe(&self) {
         let digest = self.0.borrow().digest;
         *self.0.borrow_mut() = DiskState { digest, ..DiskState::default() };
     }
 
     /// Makes the next such operation fail. `rng` decides what has happened to the disk by then.
-    pub fn fail_next(&self, operation: DiskOperation, rng: Rng) {
+    pub(crate) fn fail_next(&self, operation: DiskOperation, rng: Rng) {
         self.0.borrow_mut().errors.insert(operation, rng);
     }
 
@@ -267,7 +267,7 @@ impl SimDisk {
     }
 
     /// Sets the number of free bytes; removing files adds none. `None`: no limit.
-    pub fn set_room(&self, room: Option<u64>) {
+    pub(crate) fn set_room(&self, room: Option<u64>) {
         self.0.borrow_mut().room = room.map(|bytes| usize::try_from(bytes).expect("a file fits into memory"));
     }
 
@@ -277,12 +277,12 @@ impl SimDisk {
     }
 
     /// Makes the process crash after `changes` more changes of the disk, instead of the next one.
-    pub fn set_crash_point(&self, changes: u32) {
+    pub(crate) fn set_crash_point(&self, changes: u32) {
         self.0.borrow_mut().crash_point = Some(CrashPoint { changes_left: changes, is_reached: false });
     }
 
     /// Whether the process has reached its crash point, which is removed then.
-    pub fn take_crash(&self) -> bool {
+    pub(crate) fn take_crash(&self) -> bool {
         self.0.borrow_mut().crash_point.take_if(|crash_point| crash_point.is_reached).is_some()
     }
 
@@ -292,7 +292,7 @@ impl SimDisk {
     }
 
     /// Ends all faults of the disk.
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         let state = &mut *self.0.borrow_mut();
         state.errors.clear();
         state.directory_errors.clear();
@@ -301,26 +301,26 @@ impl SimDisk {
 
     /// A hash over everything ever done to the disk.
     #[must_use]
-    pub fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         self.0.borrow().digest.get()
     }
 
     /// Returns the part of the current log that survives any power cut.
     #[must_use]
-    pub fn durable_log(&self) -> DurableLog {
+    pub(crate) fn durable_log(&self) -> DurableLog {
         self.0.borrow().log.clone()
     }
 
     /// Whether a power cut now could lose anything.
     #[must_use]
-    pub fn is_dirty(&self) -> bool {
+    pub(crate) fn is_dirty(&self) -> bool {
         let state = self.0.borrow();
         !state.pending.is_empty() || state.files.values().any(|file| !file.pending.is_empty())
     }
 
     /// Whether a later write follows all synced records of the log. That write makes their loss detectable.
     #[must_use]
-    pub fn has_proven_records(&self) -> bool {
+    pub(crate) fn has_proven_records(&self) -> bool {
         let state = self.0.borrow();
         // What follows them may be a frame without a record.
         state.newest_segment().is_none_or(|(_, file)| file.synced <= file.followed + FRAME_BYTES)
@@ -329,7 +329,7 @@ impl SimDisk {
     /// Flips a bit, or replaces a sector with a copy of another one, as a misdirected write does. Only synced bytes
     /// that a later write follows are damaged, so that the damage is detectable. Returns false if there are no such
     /// bytes.
-    pub fn corrupt(&self, rng: &mut Rng) -> bool {
+    pub(crate) fn corrupt(&self, rng: &mut Rng) -> bool {
         let state = self.0.borrow();
         // Corrupt only the newest segment, because older segments may no longer be needed.
         let Some((name, followed)) = state.newest_segment().map(|(name, file)| (name.clone(), file.followed)) else {

@@ -15,7 +15,7 @@ const UPLINK_DELAY_MIN: Nanos = 20_000_000;
 
 /// How a directed link treats messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Quality {
+pub(crate) struct Quality {
     /// Every message takes at least this long.
     pub delay_min: Nanos,
     /// An additional long-tailed delay of this scale.
@@ -36,7 +36,7 @@ pub struct Quality {
 
 impl Quality {
     /// Everything arrives at once and in order. The neutral element of [`Quality::worse`].
-    pub const PERFECT: Self = Self {
+    pub(crate) const PERFECT: Self = Self {
         delay_min: 0,
         delay_tail: 0,
         loss_ppm: 0,
@@ -47,11 +47,11 @@ impl Quality {
         queue: 0,
     };
     /// A healthy data centre: tenths of a millisecond, nothing lost, nothing out of order.
-    pub const HEALTHY: Self = Self { delay_min: 100 * MICRO, delay_tail: 100 * MICRO, ..Self::PERFECT };
+    pub(crate) const HEALTHY: Self = Self { delay_min: 100 * MICRO, delay_tail: 100 * MICRO, ..Self::PERFECT };
 
     /// The worse of both in each respect.
     #[must_use]
-    pub fn worse(self, other: Self) -> Self {
+    pub(crate) fn worse(self, other: Self) -> Self {
         let narrower = |one: u64, two: u64| if one == 0 || two == 0 { one.max(two) } else { one.min(two) };
         Self {
             delay_min: self.delay_min.max(other.delay_min),
@@ -94,7 +94,7 @@ struct Degradation {
 
 /// The stream of a link that a message takes. A snapshot does not delay heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub(crate) enum Lane {
     /// Consensus and forwarded requests.
     Frames = 0,
     /// Snapshot chunks.
@@ -144,7 +144,7 @@ struct Link {
 
 /// When a message is delivered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Deliveries {
+pub(crate) struct Deliveries {
     /// When it arrives; `None`: it is lost.
     pub first: Option<Nanos>,
     /// When its duplicate arrives, if there is one.
@@ -153,7 +153,7 @@ pub struct Deliveries {
 
 /// All links between `members` members, numbered from 0.
 #[derive(Clone, Debug)]
-pub struct Network {
+pub(crate) struct Network {
     members: usize,
     links: Vec<Link>,
     /// The uplink of each machine, or `None` if its bandwidth has no limit.
@@ -176,7 +176,7 @@ pub struct Network {
 impl Network {
     /// A network without cuts; each link draws from a stream of its own.
     #[must_use]
-    pub fn new(members: usize, quality: Quality, rng: &Rng) -> Self {
+    pub(crate) fn new(members: usize, quality: Quality, rng: &Rng) -> Self {
         let link = |n: usize| Link {
             rng: rng.split(n as u64),
             quality,
@@ -201,7 +201,7 @@ impl Network {
     }
 
     /// Replaces all random streams.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         for link in &mut self.links {
             link.rng = reseeded(&link.rng, sample);
         }
@@ -213,7 +213,7 @@ impl Network {
     }
 
     /// Sends `bytes` bytes at `now`.
-    pub fn send(&mut self, now: Nanos, from: usize, to: usize, lane: Lane, bytes: usize) -> Deliveries {
+    pub(crate) fn send(&mut self, now: Nanos, from: usize, to: usize, lane: Lane, bytes: usize) -> Deliveries {
         self.send_on(now, from, to, lane.into(), bytes)
     }
 
@@ -277,7 +277,7 @@ impl Network {
 
     /// Limits all traffic from `machine` to its peers to `bandwidth` bytes per second, or ends the limit. Messages that
     /// are already queued keep their times.
-    pub fn limit_uplink(&mut self, machine: usize, bandwidth: Option<u64>) {
+    pub(crate) fn limit_uplink(&mut self, machine: usize, bandwidth: Option<u64>) {
         self.uplinks[machine] = bandwidth.map(|bandwidth| Uplink::new(bandwidth, FLOWS * self.members));
     }
 
@@ -287,13 +287,13 @@ impl Network {
     }
 
     /// Cuts the link. It is open again after as many calls of [`Network::heal`].
-    pub fn cut(&mut self, from: usize, to: usize) {
+    pub(crate) fn cut(&mut self, from: usize, to: usize) {
         self.link(from, to).cuts += 1;
         self.has_new_cuts = true;
     }
 
     /// Undoes one [`Network::cut`], unless [`Network::reset`] has undone all of them.
-    pub fn heal(&mut self, from: usize, to: usize) {
+    pub(crate) fn heal(&mut self, from: usize, to: usize) {
         let link = self.link(from, to);
         link.cuts = link.cuts.saturating_sub(1);
         self.has_new_cuts = true;
@@ -301,7 +301,7 @@ impl Network {
 
     /// Makes these links at least as bad as `quality`, until [`Network::end_degradation`] is called with the returned
     /// ID.
-    pub fn degrade(&mut self, links: LinkSelector, quality: Quality) -> u64 {
+    pub(crate) fn degrade(&mut self, links: LinkSelector, quality: Quality) -> u64 {
         self.last_id += 1;
         self.degradations.push(Degradation { id: self.last_id, links, quality });
         self.update_links();
@@ -309,7 +309,7 @@ impl Network {
     }
 
     /// Ends a degradation, unless [`Network::reset`] has ended all of them.
-    pub fn end_degradation(&mut self, id: u64) {
+    pub(crate) fn end_degradation(&mut self, id: u64) {
         self.degradations.retain(|degradation| degradation.id != id);
         self.update_links();
     }
@@ -324,7 +324,7 @@ impl Network {
 
     /// Ends all cuts and degradations and gives all links this quality. Messages that still wait for bandwidth no
     /// longer delay later ones.
-    pub fn reset(&mut self, quality: Quality) {
+    pub(crate) fn reset(&mut self, quality: Quality) {
         for link in &mut self.links {
             (link.cuts, link.last, link.free, link.black_hole) = (0, [0; FLOWS], [0; FLOWS], None);
         }
@@ -390,7 +390,7 @@ impl Network {
 
     /// Whether the link is not cut.
     #[must_use]
-    pub fn is_open(&self, from: usize, to: usize) -> bool {
+    pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
         self.links[from * self.members + to].cuts == 0
     }
 }

@@ -6,14 +6,14 @@ use std::collections::BinaryHeap;
 use quorate_core::rng::Rng;
 
 /// Nanoseconds of true time since the simulation began. Members never see it: they have a [`crate::devices::clock::Clock`].
-pub type Nanos = u64;
+pub(crate) type Nanos = u64;
 
 /// A microsecond.
-pub const MICRO: Nanos = 1_000;
+pub(crate) const MICRO: Nanos = 1_000;
 /// A millisecond.
-pub const MILLI: Nanos = 1_000_000;
+pub(crate) const MILLI: Nanos = 1_000_000;
 /// A second.
-pub const SECOND: Nanos = 1_000_000_000;
+pub(crate) const SECOND: Nanos = 1_000_000_000;
 
 /// The units of a span, from the largest.
 const UNITS: [(&str, Nanos); 7] =
@@ -21,7 +21,7 @@ const UNITS: [(&str, Nanos); 7] =
 
 /// Parses a span such as `1.5s`, `20ms` or `500us`. Returns `None` unless it is a whole number of nanoseconds.
 #[must_use]
-pub fn parse_span(text: &str) -> Option<Nanos> {
+pub(crate) fn parse_span(text: &str) -> Option<Nanos> {
     let (number, name) = text.split_at(text.find(char::is_alphabetic)?);
     let (_, unit) = UNITS.into_iter().find(|(other, _)| *other == name)?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -32,7 +32,7 @@ pub fn parse_span(text: &str) -> Option<Nanos> {
 
 /// Formats a span exactly, for [`parse_span`].
 #[must_use]
-pub fn format_span(span: Nanos) -> String {
+pub(crate) fn format_span(span: Nanos) -> String {
     format!("{:?}", std::time::Duration::from_nanos(span)).replace('µ', "u")
 }
 
@@ -58,7 +58,7 @@ const FAR: Nanos = 50 * MILLI;
 /// The heaps hold small keys; the events, which are several times as large, stay in their slots. Events that are far
 /// ahead, mostly timeouts, have a heap of their own, so that the heap of the near ones stays small.
 #[derive(Debug)]
-pub struct EventQueue<E> {
+pub(crate) struct EventQueue<E> {
     seed: u64,
     near: BinaryHeap<Key>,
     far: BinaryHeap<Key>,
@@ -71,19 +71,19 @@ pub struct EventQueue<E> {
 impl<E> EventQueue<E> {
     /// An empty queue at time 0.
     #[must_use]
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         let (near, far) = (BinaryHeap::new(), BinaryHeap::new());
         Self { seed, near, far, slots: Vec::new(), free: Vec::new(), counts: Vec::new(), now: 0 }
     }
 
     /// The time of the last event that [`EventQueue::pop`] returned.
     #[must_use]
-    pub fn now(&self) -> Nanos {
+    pub(crate) fn now(&self) -> Nanos {
         self.now
     }
 
     /// Schedules `event` for `at`, or for now if `at` has passed.
-    pub fn push(&mut self, at: Nanos, link: usize, event: E) {
+    pub(crate) fn push(&mut self, at: Nanos, link: usize, event: E) {
         if self.counts.len() <= link {
             self.counts.resize(link + 1, 0);
         }
@@ -99,7 +99,7 @@ impl<E> EventQueue<E> {
     }
 
     /// The next event and its time, which becomes [`EventQueue::now`].
-    pub fn pop(&mut self) -> Option<(Nanos, E)> {
+    pub(crate) fn pop(&mut self) -> Option<(Nanos, E)> {
         let heap = if self.far.peek() > self.near.peek() { &mut self.far } else { &mut self.near };
         let Reverse((at, _, slot)) = heap.pop()?;
         assert!(at >= self.now, "time ran backwards: {at} < {}", self.now);
@@ -118,13 +118,13 @@ impl<E> EventQueue<E> {
 
     /// When the next event happens.
     #[must_use]
-    pub fn next_at(&self) -> Option<Nanos> {
+    pub(crate) fn next_at(&self) -> Option<Nanos> {
         self.far.peek().max(self.near.peek()).map(|Reverse((at, ..))| *at)
     }
 }
 
 /// A delay with a long tail: usually below `2 * scale`, occasionally many times that. 0 if `scale` is 0.
-pub fn long_tail(rng: &mut Rng, scale: Nanos) -> Nanos {
+pub(crate) fn long_tail(rng: &mut Rng, scale: Nanos) -> Nanos {
     if scale == 0 {
         return 0;
     }

@@ -8,7 +8,7 @@ use crate::devices::time::Nanos;
 /// The kind of an event. Its number is part of the hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// An input of a machine.
     Input = 1,
     /// An output of a machine.
@@ -33,7 +33,7 @@ pub enum Kind {
 
 /// A running 64-bit hash, cheap enough for every byte that moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Digest(u64);
+pub(crate) struct Digest(u64);
 
 impl Default for Digest {
     fn default() -> Self {
@@ -43,7 +43,7 @@ impl Default for Digest {
 
 impl Digest {
     /// Folds a number.
-    pub fn number(&mut self, word: u64) -> &mut Self {
+    pub(crate) fn number(&mut self, word: u64) -> &mut Self {
         // Multiply and fold, as in wyhash; the sum keeps a zero product from forgetting the past.
         let product = u128::from(self.0 ^ word) * 0xA076_1D64_78BD_642F;
         let (low, high) = (product as u64, (product >> 64) as u64);
@@ -52,7 +52,7 @@ impl Digest {
     }
 
     /// Folds bytes and their number.
-    pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.number(bytes.len() as u64);
         let mut chunks = bytes.chunks_exact(8);
         for chunk in &mut chunks {
@@ -68,20 +68,20 @@ impl Digest {
     }
 
     /// Folds a text.
-    pub fn text(&mut self, text: &str) -> &mut Self {
+    pub(crate) fn text(&mut self, text: &str) -> &mut Self {
         self.bytes(text.as_bytes())
     }
 
     /// The hash over everything so far.
     #[must_use]
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0
     }
 }
 
 /// A running hash over all events, with their times.
 #[derive(Debug)]
-pub struct Trace {
+pub(crate) struct Trace {
     digest: Digest,
     events: u64,
     log: Option<Vec<String>>,
@@ -90,13 +90,13 @@ pub struct Trace {
 impl Trace {
     /// An empty trace; with `log` it keeps a line for each event.
     #[must_use]
-    pub fn new(log: bool) -> Self {
+    pub(crate) fn new(log: bool) -> Self {
         Self { digest: Digest::default(), events: 0, log: log.then(Vec::new) }
     }
 
     /// Adds an event. `place` is the client for [`Kind::Client`], and otherwise the member. `number` and `bytes` distinguish the event from others of its
     /// kind. `text` is called only if a log is kept.
-    pub fn event(
+    pub(crate) fn event(
         &mut self,
         now: Nanos,
         kind: Kind,
@@ -129,19 +129,19 @@ impl Trace {
 
     /// The hash over everything so far.
     #[must_use]
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.digest.0
     }
 
     /// The number of events so far.
     #[must_use]
-    pub fn events(&self) -> u64 {
+    pub(crate) fn events(&self) -> u64 {
         self.events
     }
 
     /// Whether a log is kept.
     #[must_use]
-    pub fn has_log(&self) -> bool {
+    pub(crate) fn has_log(&self) -> bool {
         self.log.is_some()
     }
 
@@ -152,7 +152,7 @@ impl Trace {
 
     /// The log, if one was kept.
     #[must_use]
-    pub fn into_log(self) -> Option<Vec<String>> {
+    pub(crate) fn into_log(self) -> Option<Vec<String>> {
         self.log
     }
 }

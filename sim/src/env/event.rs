@@ -17,7 +17,7 @@ use crate::plan::schedule::Fault;
 use crate::plan::workload::Token;
 
 /// For each machine, the latest time on that machine that can have influenced a frame or a member.
-pub type VectorClock = Box<[Nanos]>;
+pub(crate) type VectorClock = Box<[Nanos]>;
 
 /// Something that happens at a point in simulated time.
 pub(crate) enum Event {

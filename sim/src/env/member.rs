@@ -48,21 +48,21 @@ pub(crate) mod v2;
 mod watches;
 mod work;
 
-pub use actions::{Actions, Committed, TransferAnswer};
+pub(crate) use actions::{Actions, Committed, TransferAnswer};
 pub(crate) use calls::hash_password;
 use calls::{ActiveCall, CompactionWaiters};
-pub use calls::{CallProgress, ResumedCall};
-pub use start::Start;
+pub(crate) use calls::{CallProgress, ResumedCall};
+pub(crate) use start::Start;
 pub(crate) use start::{Flags, SimStorage, initial_member};
 use watches::{Outbox, WatchRequests};
-pub use watches::{WatchDecision, WatchDelivery, WatchRevocation};
+pub(crate) use watches::{WatchDecision, WatchDelivery, WatchRevocation};
 pub(crate) use work::LongTurn;
 
-pub use crate::plan::addresses::{CLUSTER, initial_member_id, machine_of_url, peer_url};
+pub(crate) use crate::plan::addresses::{CLUSTER, initial_member_id, machine_of_url, peer_url};
 
 /// Identifies a call of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CallId {
+pub(crate) struct CallId {
     /// The client.
     pub client: usize,
     /// Its number among the client's calls.
@@ -71,7 +71,7 @@ pub struct CallId {
 
 /// A watch stream of a client, for as long as the connection holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Subscription {
+pub(crate) struct Subscription {
     /// The client.
     pub client: usize,
     /// Its number among the client's connections.
@@ -86,7 +86,7 @@ pub(crate) struct BrokenRule {
 }
 
 /// A running member. Dropping it is a crash of its process.
-pub struct Process {
+pub(crate) struct Process {
     driver: Driver,
     boot_id: BootId,
     sizer: sizes::Sizer,
@@ -155,19 +155,19 @@ impl Rest for Process {
 impl Process {
     /// Returns the latest Raft status.
     #[must_use]
-    pub fn status(&self) -> &raft::Status {
+    pub(crate) fn status(&self) -> &raft::Status {
         &self.status.raft
     }
 
     /// The replica, for oracles.
     #[must_use]
-    pub fn replica(&self) -> &Replica {
+    pub(crate) fn replica(&self) -> &Replica {
         self.driver.replica()
     }
 
     /// The applied state, for oracles.
     #[must_use]
-    pub fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &Store {
         self.applier.store()
     }
 
@@ -178,7 +178,7 @@ impl Process {
 
     /// The published state.
     #[must_use]
-    pub fn published(&self) -> &applier::Published<SimSnapshot> {
+    pub(crate) fn published(&self) -> &applier::Published<SimSnapshot> {
         &self.published
     }
 
@@ -206,25 +206,25 @@ impl Process {
 
     /// Whether the driver has pending input.
     #[must_use]
-    pub fn has_input(&self) -> bool {
+    pub(crate) fn has_input(&self) -> bool {
         !self.events.is_empty() || self.following.as_ref().is_some_and(|it| it.has_input())
     }
 
     /// When the driver's next turn is due at the latest.
     #[must_use]
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         self.driver.deadline().min(self.following.as_ref().map_or(Instant::FAR, |it| it.deadline()))
     }
 
     /// Whether the log's thread is idle and has something to write, or a failure to report.
     #[must_use]
-    pub fn can_write(&self) -> bool {
+    pub(crate) fn can_write(&self) -> bool {
         self.log.can_append() || self.failed_read.is_some()
     }
 
     /// Whether the applier has pending work.
     #[must_use]
-    pub fn can_apply(&self) -> bool {
+    pub(crate) fn can_apply(&self) -> bool {
         !self.applier_inputs.is_empty() || self.applier.has_work()
     }
 
@@ -235,7 +235,7 @@ impl Process {
 
     /// Whether the applier is about to load a snapshot.
     #[must_use]
-    pub fn is_to_restore(&self) -> bool {
+    pub(crate) fn is_to_restore(&self) -> bool {
         self.restores_within(usize::MAX)
     }
 
@@ -246,12 +246,12 @@ impl Process {
 
     /// When the applier's next turn is due at the latest.
     #[must_use]
-    pub fn applier_deadline(&self) -> Instant {
+    pub(crate) fn applier_deadline(&self) -> Instant {
         self.applier.deadline().min(self.budget.as_ref().map_or(Instant::FAR, |budget| budget.deadline()))
     }
 
     /// A frame arrived.
-    pub fn receive(&mut self, from: NodeId, bytes: Bytes) {
+    pub(crate) fn receive(&mut self, from: NodeId, bytes: Bytes) {
         self.events.push(driver::io::Event::Frame(from, bytes));
     }
 
@@ -263,7 +263,7 @@ impl Process {
     }
 
     /// Asks it to transfer leadership to `to`. The answer comes in [`Actions::transfers`].
-    pub fn transfer(&mut self, to: NodeId) {
+    pub(crate) fn transfer(&mut self, to: NodeId) {
         let id = self.submit(replica::io::Request::Transfer(to));
         self.transfers.insert(id, to);
     }
@@ -279,50 +279,50 @@ impl Process {
     }
 
     /// Sets its machine's wall clock, in Unix seconds.
-    pub fn set_wall_clock(&mut self, seconds: u64) {
+    pub(crate) fn set_wall_clock(&mut self, seconds: u64) {
         self.settings.wall_clock = WallClock::Simulated(seconds);
     }
 
     /// Draws its random choices from another seed.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.driver.reseed(sample);
     }
 
     /// Changes the next value that is put, on its way to the applied state.
-    pub fn tamper(&mut self) {
+    pub(crate) fn tamper(&mut self) {
         self.tampers = true;
     }
 
     /// Hands the leadership to the best follower, as a server does before it stops.
-    pub fn step_down(&mut self) {
+    pub(crate) fn step_down(&mut self) {
         self.events.push(driver::io::Event::Input(replica::io::Input::StepDown));
     }
 
     /// A scrub has found that its applied state on disk is damaged.
-    pub fn report_damage(&mut self) {
+    pub(crate) fn report_damage(&mut self) {
         self.events.push(driver::io::Event::Input(replica::io::Input::Damaged));
     }
 
     /// Whether it has its log, and has lost the applied state that the log continues.
     #[must_use]
-    pub fn is_state_lost(&self) -> bool {
+    pub(crate) fn is_state_lost(&self) -> bool {
         self.applier.is_state_lost()
     }
 
     /// Returns the active configurations that it reports to a member that has lost its log or its state.
     #[must_use]
-    pub fn quorum_info(&self) -> QuorumInfo {
+    pub(crate) fn quorum_info(&self) -> QuorumInfo {
         QuorumInfo::of(self.replica().raft())
     }
 
     /// Whether it is a learner, and so serves no watches.
     #[must_use]
-    pub fn is_learner(&self) -> bool {
+    pub(crate) fn is_learner(&self) -> bool {
         self.server_state().is_learner()
     }
 
     /// A client opened a watch stream.
-    pub fn subscribe(&mut self, subscription: Subscription, token: Option<Token>) {
+    pub(crate) fn subscribe(&mut self, subscription: Subscription, token: Option<Token>) {
         self.opened += 1;
         let stream = StreamId(self.opened);
         self.watch_requests.insert(stream, WatchRequests::new(token));
@@ -334,7 +334,7 @@ impl Process {
     }
 
     /// The client took responses of this many bytes.
-    pub fn taken(&mut self, subscription: Subscription, bytes: u64) {
+    pub(crate) fn taken(&mut self, subscription: Subscription, bytes: u64) {
         if let Some(&stream) = self.stream_ids.get(&subscription) {
             self.outboxes.get_mut(&stream).expect("an open stream has an outbox").taken(bytes);
             self.budget.iter_mut().for_each(|budget| budget.taken(stream, bytes));
@@ -343,7 +343,7 @@ impl Process {
     }
 
     /// The client closed its watch stream.
-    pub fn unsubscribe(&mut self, subscription: Subscription) {
+    pub(crate) fn unsubscribe(&mut self, subscription: Subscription) {
         if let Some(stream) = self.stream_ids.remove(&subscription) {
             self.streams.remove(&stream);
             self.watch_requests.remove(&stream);
@@ -355,7 +355,7 @@ impl Process {
 
     /// The calls and watch streams that break if the process dies now.
     #[must_use]
-    pub fn connections(&self) -> (Vec<CallId>, Vec<Subscription>) {
+    pub(crate) fn connections(&self) -> (Vec<CallId>, Vec<Subscription>) {
         (
             self.calls.values().chain(self.compaction_waiters.calls()).map(|call| call.id).collect(),
             self.stream_ids.keys().copied().collect(),
@@ -363,7 +363,7 @@ impl Process {
     }
 
     /// One turn of the driver.
-    pub fn turn(&mut self, now: Instant, actions: &mut Actions) {
+    pub(crate) fn turn(&mut self, now: Instant, actions: &mut Actions) {
         self.run_driver(now);
         self.read_log();
         let effects = &mut self.effects;
@@ -453,7 +453,7 @@ impl Process {
     ///
     /// # Errors
     /// The disk failed: the process must exit.
-    pub fn write(&mut self) -> io::Result<usize> {
+    pub(crate) fn write(&mut self) -> io::Result<usize> {
         self.failed_read.take().map_or(Ok(()), Err)?;
         self.following.iter_mut().for_each(|following| following.flush_archive());
         self.log.append()
@@ -464,7 +464,7 @@ impl Process {
     ///
     /// # Errors
     /// The disk failed: the process must exit.
-    pub fn synced(&mut self, is_idle: bool) -> io::Result<bool> {
+    pub(crate) fn synced(&mut self, is_idle: bool) -> io::Result<bool> {
         let write = self.log.sync()?;
         self.events.push(driver::io::Event::Input(replica::io::Input::Persisted { write }));
         let has_released = self.log.release()?;
@@ -480,7 +480,7 @@ impl Process {
     ///
     /// # Errors
     /// The applied state is damaged.
-    pub fn apply(&mut self, now: Instant, inputs_max: usize, actions: &mut Actions) -> Result<(), OpenError> {
+    pub(crate) fn apply(&mut self, now: Instant, inputs_max: usize, actions: &mut Actions) -> Result<(), OpenError> {
         let rest = self.applier_inputs.split_off(inputs_max.min(self.applier_inputs.len()));
         let run_turn = if self.defers_compaction { Applier::run_inputs } else { Applier::run_turn };
         let mut result = run_turn(&mut self.applier, now, &mut self.applier_inputs, &mut self.applier_effects);
@@ -507,7 +507,7 @@ impl Process {
     }
 
     /// A read of history ended.
-    pub fn history_read(&mut self, input: applier::Input) {
+    pub(crate) fn history_read(&mut self, input: applier::Input) {
         self.applier_inputs.push_back(input);
     }
 

@@ -18,7 +18,7 @@ use crate::plan::{recorded, script, wire};
 
 /// The optional recordings of a run. Each one costs memory and time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Recording {
+pub(crate) struct Recording {
     /// The trace's log: a line for each event.
     pub log: bool,
     /// The clients' actions, as a script.
@@ -32,7 +32,7 @@ pub struct Recording {
 impl Recording {
     /// An empty timeline, if one is to be recorded.
     #[must_use]
-    pub fn timeline(self) -> Option<Timeline> {
+    pub(crate) fn timeline(self) -> Option<Timeline> {
         self.timeline.then(|| Timeline::new(self.frames))
     }
 }

@@ -8,7 +8,7 @@ use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 
 /// The events of a run, in order.
 #[derive(Clone, Debug, Default)]
-pub struct Timeline {
+pub(crate) struct Timeline {
     /// The events, ascending by time.
     pub events: Vec<TimedEvent>,
     /// Whether messages between members are included. They are most of the events.
@@ -19,7 +19,7 @@ pub struct Timeline {
 
 /// An event and its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TimedEvent {
+pub(crate) struct TimedEvent {
     /// When it happened.
     pub at: Nanos,
     /// What happened.
@@ -29,7 +29,7 @@ pub struct TimedEvent {
 /// What happened to a member or client, or what it did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum TimelineEvent {
+pub(crate) enum TimelineEvent {
     /// The nemesis injected a fault into these members (a bit mask), which ends at `until`.
     Fault { text: String, members: u64, until: Nanos },
     /// A member's process started.
@@ -52,7 +52,7 @@ pub enum TimelineEvent {
 
 /// A time as text: seconds, with microseconds behind the point.
 #[must_use]
-pub fn seconds(at: Nanos) -> String {
+pub(crate) fn seconds(at: Nanos) -> String {
     format!("{}.{:06}", at / SECOND, at % SECOND / MICRO)
 }
 
@@ -64,12 +64,12 @@ pub(crate) fn describe_trial(name: &str, steps: &[String]) -> String {
 impl Timeline {
     /// An empty timeline.
     #[must_use]
-    pub fn new(with_frames: bool) -> Self {
+    pub(crate) fn new(with_frames: bool) -> Self {
         Self { with_frames, ..Self::default() }
     }
 
     /// Records a status if it differs from the last one; if only the commit index does, every 100 ms at most.
-    pub fn record_status(&mut self, at: Nanos, member: usize, event: TimelineEvent) {
+    pub(crate) fn record_status(&mut self, at: Nanos, member: usize, event: TimelineEvent) {
         let is_known = |last: &TimedEvent| match (&last.event, &event) {
             (
                 TimelineEvent::Status { role, recovery_state, term, commit, .. },
@@ -125,7 +125,7 @@ impl Timeline {
     /// The events until a time as text, a line for each. Messages are left out; of statuses, only new leaders are
     /// included.
     #[must_use]
-    pub fn lines(&self, until: Nanos) -> Vec<String> {
+    pub(crate) fn lines(&self, until: Nanos) -> Vec<String> {
         let mut lines = Vec::new();
         let mut leaders = Vec::new();
         for (n, TimedEvent { at, event }) in self.events.iter().enumerate().filter(|(_, event)| event.at <= until) {

@@ -31,7 +31,7 @@ const FRAMES_MAX: usize = 40_000;
 
 /// Renders the page for a run.
 #[must_use]
-pub fn page(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline) -> String {
+pub(crate) fn page(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline) -> String {
     page_with_log(scheduler, setup, report, timeline, &[])
 }
 

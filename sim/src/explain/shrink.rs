@@ -53,7 +53,7 @@ const LOWERED_MAX: usize = 8;
 
 /// A failing run after shrinking.
 #[derive(Clone, Debug)]
-pub struct Shrunk {
+pub(crate) struct Shrunk {
     /// The smallest setup that still fails.
     pub setup: Setup,
     /// The violation, and the time at which it was detected.
@@ -73,7 +73,7 @@ pub struct Shrunk {
 impl Shrunk {
     /// Returns the schedule file of the run.
     #[must_use]
-    pub fn to_text(&self, scheduler: Scheduler) -> String {
+    pub(crate) fn to_text(&self, scheduler: Scheduler) -> String {
         let ((violation, at), seed) = (&self.violation, self.setup.seed);
         let violation = violation.to_string().replace(['\n', '\r'], "\n# ");
         let mut text = format!("# Seed {seed} fails after {} ms: {violation}\n", at / MILLI);
@@ -90,7 +90,7 @@ impl Shrunk {
 impl Setup {
     /// Returns the number of faults and client actions.
     #[must_use]
-    pub fn events(&self) -> usize {
+    pub(crate) fn events(&self) -> usize {
         events(self).len()
     }
 }
@@ -269,7 +269,7 @@ struct Search<'a> {
 
 /// Shrinks `setup`, whose run on `scheduler` produced `report`, using at most about `cpu_seconds_max` of CPU time.
 /// Calls `tell` after each successful step. Returns `None` if the run had no violation.
-pub fn shrink(
+pub(crate) fn shrink(
     scheduler: Scheduler,
     setup: Setup,
     report: &Report,

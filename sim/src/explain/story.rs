@@ -23,7 +23,7 @@ enum Weight {
 
 /// Returns the promise that `violation` breaks. For a trial, that is the trial's own description.
 #[must_use]
-pub fn promise(violation: &Violation) -> &'static str {
+pub(crate) fn promise(violation: &Violation) -> &'static str {
     let name = violation.description().strip_prefix("trial ").and_then(|rest| Some(rest.split_once(": ")?.0));
     let trial = kinds::all().find(|trial| Some(trial.name) == name);
     trial.map(|trial| trial.about).or(violation.kind().map(Oracle::promise)).unwrap_or_default()
@@ -33,7 +33,7 @@ pub fn promise(violation: &Violation) -> &'static str {
 /// at `healed`. If there are more events, the last line says how many it omits. If a trial has failed after the main run,
 /// the lines are the steps of that trial.
 #[must_use]
-pub fn story(timeline: &Timeline, healed: Nanos, until: Nanos, lines_max: usize) -> Vec<String> {
+pub(crate) fn story(timeline: &Timeline, healed: Nanos, until: Nanos, lines_max: usize) -> Vec<String> {
     let all = lines(timeline, healed, until);
     if all.len() <= lines_max {
         return all.into_iter().map(|(_, line)| line).collect();

@@ -14,18 +14,18 @@ use crate::plan::swarm::{Choices, Setup};
 mod first_seeds;
 mod ledger;
 
-pub use first_seeds::{FirstSeeds, FirstSeedsError};
-pub use ledger::{Ledger, Try};
+pub(crate) use first_seeds::{FirstSeeds, FirstSeedsError};
+pub(crate) use ledger::{Ledger, Try};
 
 /// Returns the mutant with this ID, in upper or lower case.
 #[must_use]
-pub fn find(id: &str) -> Option<Mutant> {
+pub(crate) fn find(id: &str) -> Option<Mutant> {
     Mutant::ALL.iter().copied().find(|mutant| mutant.id().eq_ignore_ascii_case(id))
 }
 
 /// How long to try.
 #[derive(Clone, Copy, Debug)]
-pub struct Effort {
+pub(crate) struct Effort {
     /// The first seed of the first try; each try has seeds of its own.
     pub from: u64,
     /// How often each mutant has to be killed.
@@ -36,7 +36,7 @@ pub struct Effort {
 
 /// Mistakes known from other projects that cannot be planted, since there is no code for them here, or none that is
 /// simulated. Each names, as `path::name`, the type that prevents it or the test that would notice it.
-pub const ABSENT: &[(&str, &str)] = &[
+pub(crate) const ABSENT: &[(&str, &str)] = &[
     (
         "R29",
         "no leader answers reads by a lease: in core/testdata/raft/read_rounds.txt a deposed leader answers none; R34 and R36 \
@@ -120,7 +120,7 @@ const BY_LIVENESS: &str = "liveness-mode";
 ///
 /// # Errors
 /// The ledger cannot be written, or `out`.
-pub fn matrix(
+pub(crate) fn matrix(
     mutants: &[Mutant],
     first_seeds: &FirstSeeds,
     effort: Effort,

@@ -4,10 +4,10 @@ use quorate_core::reach::Mark;
 
 use crate::actors::failover_clients;
 use crate::devices::time::Nanos;
-pub use crate::env::recorder::Recording;
+pub(crate) use crate::env::recorder::Recording;
 use crate::env::situations::Situation;
 use crate::env::timeline::Timeline;
-pub use crate::env::totals::Totals;
+pub(crate) use crate::env::totals::Totals;
 use crate::migration::{Count, Counts};
 use crate::oracles::Violation;
 use crate::plan::schedule::ScheduledFault;
@@ -16,7 +16,7 @@ use crate::plan::swarm::Setup;
 
 /// The result of a run of any kind. A test without a cluster has only a seed and a violation.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub(crate) struct Report {
     /// The seed.
     pub seed: u64,
     /// The trace hash.

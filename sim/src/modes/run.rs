@@ -12,18 +12,18 @@ use crate::plan::swarm::Setup;
 use crate::simulation::World;
 
 /// The highest seed at which a search may start. It leaves room for the seeds that follow.
-pub const FROM_MAX: u64 = u64::MAX / 2;
+pub(crate) const FROM_MAX: u64 = u64::MAX / 2;
 
 impl Scheduler {
     /// Runs `setup`. If `log` is true, the report includes one line per event.
     #[must_use]
-    pub fn run(self, setup: Setup, log: bool) -> Report {
+    pub(crate) fn run(self, setup: Setup, log: bool) -> Report {
         self.run_recorded(setup, Recording { log, ..Recording::default() })
     }
 
     /// Runs `setup` and records what is requested.
     #[must_use]
-    pub fn run_recorded(self, setup: Setup, recording: Recording) -> Report {
+    pub(crate) fn run_recorded(self, setup: Setup, recording: Recording) -> Report {
         assert!(self == Self::Queue || !setup.is_migration(), "a migration runs only on the queue");
         on_own_thread(move || simulate(self, World::planned(setup, recording)))
     }
@@ -69,7 +69,7 @@ pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
 
 /// CPU time that this process has used, in seconds.
 #[must_use]
-pub fn cpu_seconds() -> f64 {
+pub(crate) fn cpu_seconds() -> f64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }

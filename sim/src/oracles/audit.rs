@@ -30,7 +30,7 @@ use super::{Class, Oracle, Verdict};
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 use crate::env::member::{WatchDecision, WatchDelivery, WatchRevocation};
-pub use crate::env::totals::AuditCounters as Counters;
+pub(crate) use crate::env::totals::AuditCounters as Counters;
 use crate::plan::wire::{self, is_prefix_refusal};
 use crate::plan::workload::Token;
 use crate::plan::workload::background_task::BackgroundTask;
@@ -54,7 +54,7 @@ struct Call {
 
 /// The state of the member at which a request arrives.
 #[derive(Clone, Copy, Debug)]
-pub struct Arrival {
+pub(crate) struct Arrival {
     /// The last entry that any member knows to be committed.
     pub committed: LogIndex,
     /// The last entry that the member has applied.
@@ -67,7 +67,7 @@ pub struct Arrival {
 
 /// Tracks unanswered calls, sessions and hashes.
 #[derive(Debug, Default)]
-pub struct Audit {
+pub(crate) struct Audit {
     /// There is a [`Reference`] to compare with.
     is_on: bool,
     quota: Option<u64>,
@@ -92,7 +92,7 @@ pub struct Audit {
 ///
 /// # Errors
 /// The client has lost its access.
-pub fn check_delivery(reference: &Reference, member: usize, delivery: &WatchDelivery) -> Verdict {
+pub(crate) fn check_delivery(reference: &Reference, member: usize, delivery: &WatchDelivery) -> Verdict {
     let WatchDelivery { token, keys, applied } = delivery;
     let (user, monitor) = (owner_of_stream(reference, token.as_ref(), *applied), reference.monitor(*applied));
     match keys.iter().find(|key| monitor.authorize(user, Access::Read(&KeyRange::Key((*key).clone()))).is_err()) {
@@ -146,17 +146,17 @@ pub(crate) fn check_member_change(
 impl Audit {
     /// For members with this quota and session TTL. Checks nothing unless `is_on`.
     #[must_use]
-    pub fn new(is_on: bool, quota: Option<u64>, session_ttl: Duration) -> Self {
+    pub(crate) fn new(is_on: bool, quota: Option<u64>, session_ttl: Duration) -> Self {
         Self { is_on, quota, session_ttl, ..Self::default() }
     }
 
     /// Forgets the calls that were sent before this time: they will not be answered any more.
-    pub fn prune(&mut self, before: Nanos) {
+    pub(crate) fn prune(&mut self, before: Nanos) {
         self.calls.retain(|_, call| call.sent >= before);
     }
 
     /// A member has published the state after `applied`. The TTL of the sessions that it has opened by that begins.
-    pub fn observe_published(&mut self, reference: &Reference, member: usize, applied: LogIndex, time: Instant) {
+    pub(crate) fn observe_published(&mut self, reference: &Reference, member: usize, applied: LogIndex, time: Instant) {
         let known = self.opened.entry(member).or_default();
         for token in reference.tokens(*known, applied) {
             self.last_use.insert((member, Token::from(token)), time);
@@ -166,34 +166,34 @@ impl Audit {
 
     /// A member has started. It accepts no earlier token, except those whose sessions it opens again when it applies
     /// the log.
-    pub fn observe_start(&mut self, member: usize) {
+    pub(crate) fn observe_start(&mut self, member: usize) {
         self.last_use.retain(|(other, _), _| *other != member);
         self.opened.remove(&member);
         self.observe_restore(member);
     }
 
     /// A member has replaced its state, and with it ended all its sessions.
-    pub fn observe_restore(&mut self, member: usize) {
+    pub(crate) fn observe_restore(&mut self, member: usize) {
         self.proven_use.retain(|(other, _), _| *other != member);
         *self.session_losses.entry(member).or_default() += 1;
     }
 
     /// A member has checked a token. That does not start the TTL of a session that the member has not opened yet.
-    pub fn observe_token_use(&mut self, member: usize, token: Token, time: Instant) {
+    pub(crate) fn observe_token_use(&mut self, member: usize, token: Token, time: Instant) {
         if let Some(last_use) = self.last_use.get_mut(&(member, token)) {
             *last_use = time;
         }
     }
 
     /// A member has done a part of this call, and thereby used its session.
-    pub fn observe_call_progress(&mut self, client: usize, call: u64, member: usize, time: Instant) {
+    pub(crate) fn observe_call_progress(&mut self, client: usize, call: u64, member: usize, time: Instant) {
         if let Some(Call { token: Some(token), .. }) = self.calls.get(&(client, call)) {
             self.observe_token_use(member, Token::clone(token), time);
         }
     }
 
     /// A client sends a request.
-    pub fn observe_request(
+    pub(crate) fn observe_request(
         &mut self,
         now: Nanos,
         client: usize,
@@ -217,7 +217,7 @@ impl Audit {
     }
 
     /// The request has arrived at a member.
-    pub fn observe_arrival(&mut self, client: usize, call: u64, member: usize, arrival: Arrival) {
+    pub(crate) fn observe_arrival(&mut self, client: usize, call: u64, member: usize, arrival: Arrival) {
         let Some(call) = self.calls.get_mut(&(client, call)) else { return };
         call.arrival = Some(arrival);
         call.session_losses = *self.session_losses.entry(member).or_default();
@@ -236,7 +236,7 @@ impl Audit {
 
     /// The bytes that an unanswered call may add, as the quota counts them.
     #[must_use]
-    pub fn quota_cost(&self, client: usize, call: u64) -> u64 {
+    pub(crate) fn quota_cost(&self, client: usize, call: u64) -> u64 {
         match self.calls.get(&(client, call)).map(|call| &call.request) {
             Some(ClientRequest::Op(_, op)) => cost(op),
             _ => 0,
@@ -247,7 +247,7 @@ impl Audit {
     ///
     /// # Errors
     /// The answer is wrong.
-    pub fn check_answer(
+    pub(crate) fn check_answer(
         &mut self,
         reference: &Reference,
         (client, number): (usize, u64),
@@ -282,7 +282,7 @@ impl Audit {
     ///
     /// # Errors
     /// The decision is wrong.
-    pub fn check_watch(&mut self, reference: &Reference, member: usize, decision: &WatchDecision) -> Verdict {
+    pub(crate) fn check_watch(&mut self, reference: &Reference, member: usize, decision: &WatchDecision) -> Verdict {
         let WatchDecision { token, range, refused, applied } = decision;
         let monitor = reference.monitor(*applied);
         let session = token.as_ref().map(|token| reference.session(token).filter(|session| session.is_open(*applied)));

@@ -1,5 +1,5 @@
 //! Tests the oracles themselves. Each mutant of an oracle makes it miss some violation. This file checks that the
-//! oracle's unit tests then fail. For the remaining mutants, `tests/blindness.rs` has a seed in which the mutated
+//! oracle's unit tests then fail. For the remaining mutants, `src/tests/blindness.rs` has a seed in which the mutated
 //! oracle misses a bug.
 //!
 //! The test binary runs itself once per mutant, and passes the mutant in an environment variable. The child process
@@ -60,7 +60,7 @@ fn the_tests_of_an_oracle_notice_its_mutants() {
 
 #[test]
 fn every_mutant_of_an_oracle_is_noticed_somewhere() {
-    let others = include_str!("../../tests/blindness.rs");
+    let others = include_str!("../tests/blindness.rs");
     for mutant in Mutant::ALL.iter().filter(|mutant| mutant.id().starts_with('O')) {
         let is_here = NOTICED_BY.iter().any(|(_, all)| all.contains(mutant));
         let is_there = others.contains(&format!("(Mutant::{mutant:?}, "));

@@ -13,7 +13,7 @@ use quorate_core::{Blob, Revision};
 use quorate_jepsen::model::Kv;
 
 use super::{Oracle, Verdict, Violation};
-pub use crate::plan::workload::cache::CacheCounters as Counters;
+pub(crate) use crate::plan::workload::cache::CacheCounters as Counters;
 use crate::plan::workload::cache::{Cache, Step};
 
 /// Compares the steps that `cache` has taken since the last check with the history under `prefix`, and forgets them.
@@ -21,7 +21,7 @@ use crate::plan::workload::cache::{Cache, Step};
 ///
 /// # Errors
 /// The first difference.
-pub fn check_steps(cache: &mut Cache, prefix: &KeyRange, kv: &Kv) -> Result<u64, Violation> {
+pub(crate) fn check_steps(cache: &mut Cache, prefix: &KeyRange, kv: &Kv) -> Result<u64, Violation> {
     let steps = std::mem::take(&mut cache.steps);
     for step in &steps {
         match step {
@@ -45,7 +45,7 @@ pub fn check_steps(cache: &mut Cache, prefix: &KeyRange, kv: &Kv) -> Result<u64,
 ///
 /// # Errors
 /// The first difference.
-pub fn check_equals_store(cache: &Cache, prefix: &KeyRange, kv: &Kv, revision: Revision) -> Verdict {
+pub(crate) fn check_equals_store(cache: &Cache, prefix: &KeyRange, kv: &Kv, revision: Revision) -> Verdict {
     let at = revision.max(cache.revision);
     compare_all(cache.objects.values(), prefix, kv, at).map_err(|what| {
         let what = format!("{what}; its revision is {}", cache.revision);

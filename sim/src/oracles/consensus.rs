@@ -28,7 +28,7 @@ use crate::devices::trace::Digest;
 
 /// The leaders, committed entries and state hashes observed so far.
 #[derive(Debug)]
-pub struct Consensus {
+pub(crate) struct Consensus {
     leaders: BTreeMap<Term, (usize, NodeId)>,
     /// The committed entries, by index.
     committed: Sequence<Committed>,
@@ -75,18 +75,18 @@ impl Default for Consensus {
 impl Consensus {
     /// The number of terms that had a leader.
     #[must_use]
-    pub fn terms_led(&self) -> usize {
+    pub(crate) fn terms_led(&self) -> usize {
         self.leaders.len()
     }
 
     /// The last index that any member knows to be committed.
     #[must_use]
-    pub fn last_committed(&self) -> LogIndex {
+    pub(crate) fn last_committed(&self) -> LogIndex {
         LogIndex(self.committed.next() - 1)
     }
 
     /// Forgets everything before this index. The caller guarantees that no member can return to it.
-    pub fn prune(&mut self, before: LogIndex) {
+    pub(crate) fn prune(&mut self, before: LogIndex) {
         self.committed.prune(before.0);
         self.states = self.states.split_off(&before);
     }
@@ -95,7 +95,7 @@ impl Consensus {
     ///
     /// # Errors
     /// Another member leads the same term.
-    pub fn check_status(&mut self, member: usize, id: NodeId, status: &Status) -> Verdict {
+    pub(crate) fn check_status(&mut self, member: usize, id: NodeId, status: &Status) -> Verdict {
         if status.role != Role::Leader {
             return Ok(());
         }
@@ -115,13 +115,13 @@ impl Consensus {
     ///
     /// # Errors
     /// That index was never committed, or other members have a different state there.
-    pub fn check_start(&mut self, member: usize, applied: LogIndex, hash: u64) -> Verdict {
+    pub(crate) fn check_start(&mut self, member: usize, applied: LogIndex, hash: u64) -> Verdict {
         self.next.insert(member, applied.next());
         self.check_state(member, applied, hash)
     }
 
     /// Records that a member resumes after `applied` with a state that is known to be diverged or lost.
-    pub fn observe_start(&mut self, member: usize, applied: LogIndex) {
+    pub(crate) fn observe_start(&mut self, member: usize, applied: LogIndex) {
         self.next.insert(member, applied.next());
     }
 
@@ -133,7 +133,7 @@ impl Consensus {
 
     /// The state hash after this index, if any member had a state there.
     #[must_use]
-    pub fn state_hash_at(&self, index: LogIndex) -> Option<u64> {
+    pub(crate) fn state_hash_at(&self, index: LogIndex) -> Option<u64> {
         self.states.get(&index).map(|(hash, _)| *hash)
     }
 
@@ -141,7 +141,7 @@ impl Consensus {
     ///
     /// # Errors
     /// Other entries were committed at these indexes, or they are not the next ones.
-    pub fn check_commit(&mut self, member: usize, term: Term, entries: &[Entry]) -> Verdict {
+    pub(crate) fn check_commit(&mut self, member: usize, term: Term, entries: &[Entry]) -> Verdict {
         for entry in entries {
             let expected = self.next.entry(member).or_insert(LogIndex(1));
             if entry.index != *expected {
@@ -192,7 +192,7 @@ impl Consensus {
     /// Its log lacks an entry that was committed in an earlier term, it has committed up to an entry of an earlier
     /// term, a match index of the same incarnation has fallen, or a follower does not have the entries up to its match
     /// index durably.
-    pub fn check_leader(&mut self, member: usize, raft: &Raft, all: &[Option<(&Raft, DurableLog)>]) -> Verdict {
+    pub(crate) fn check_leader(&mut self, member: usize, raft: &Raft, all: &[Option<(&Raft, DurableLog)>]) -> Verdict {
         let Status { term, commit, .. } = *raft.status();
         let leading = self.leading.entry(member).or_default();
         if leading.term != term {
@@ -258,7 +258,7 @@ impl Consensus {
     ///
     /// # Errors
     /// Another member had a different state at the same index.
-    pub fn check_applied(&mut self, member: usize, applied: &Applied) -> Verdict {
+    pub(crate) fn check_applied(&mut self, member: usize, applied: &Applied) -> Verdict {
         for (index, hash) in &applied.hashes {
             self.check_state(member, *index, *hash)?;
         }
@@ -269,7 +269,7 @@ impl Consensus {
     ///
     /// # Errors
     /// It had already applied later entries.
-    pub fn check_snapshot_install(&mut self, member: usize, index: LogIndex) -> Verdict {
+    pub(crate) fn check_snapshot_install(&mut self, member: usize, index: LogIndex) -> Verdict {
         let next = self.next.entry(member).or_insert(LogIndex(1));
         if index.next() < *next {
             let text = format!("{member} went back from {next} to a snapshot of {index}", member = Name(member));
@@ -283,7 +283,7 @@ impl Consensus {
     ///
     /// # Errors
     /// Another member had a different state at the same index.
-    pub fn check_restored(&mut self, member: usize, index: LogIndex, hash: u64) -> Verdict {
+    pub(crate) fn check_restored(&mut self, member: usize, index: LogIndex, hash: u64) -> Verdict {
         self.check_state(member, index, hash)
     }
 
@@ -319,7 +319,7 @@ fn digest(entry: &Entry) -> u64 {
 ///
 /// # Errors
 /// The log lacks the entry that the member considers durable.
-pub fn check_durable(member: usize, raft: &Raft, log: &DurableLog) -> Verdict {
+pub(crate) fn check_durable(member: usize, raft: &Raft, log: &DurableLog) -> Verdict {
     let (index, term) = (raft.durable(), raft.entry(raft.durable()).map(|entry| entry.term));
     if log.holds(index, term) {
         return Ok(());

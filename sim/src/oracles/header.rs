@@ -21,7 +21,7 @@ struct AnyAnswer {
 ///
 /// # Errors
 /// The header is missing or has a wrong field.
-pub fn check(id: NodeId, term: Term, answer: &Bytes) -> Verdict {
+pub(crate) fn check(id: NodeId, term: Term, answer: &Bytes) -> Verdict {
     let header = match AnyAnswer::decode(answer.clone()) {
         Ok(AnyAnswer { header }) => header,
         // The quota service has no headers.

@@ -15,7 +15,7 @@ use crate::devices::time::Nanos;
 
 /// Tracks when each member last heard from each peer, and when it became leader.
 #[derive(Debug)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     /// How long a leader may continue without hearing from a quorum.
     patience: Nanos,
     members: BTreeMap<usize, Member>,
@@ -33,18 +33,18 @@ struct Member {
 impl Leadership {
     /// For members with this election timeout and heartbeat interval.
     #[must_use]
-    pub fn new(election: Nanos, heartbeat: Nanos) -> Self {
+    pub(crate) fn new(election: Nanos, heartbeat: Nanos) -> Self {
         // A leader checks once per heartbeat, by a clock that may be slow.
         Self { patience: 2 * (election + heartbeat), members: BTreeMap::new() }
     }
 
     /// A message of `sender` has arrived at the member on machine `member`.
-    pub fn observe_message(&mut self, now: Nanos, member: usize, sender: NodeId) {
+    pub(crate) fn observe_message(&mut self, now: Nanos, member: usize, sender: NodeId) {
         self.members.entry(member).or_default().heard.insert(sender, now);
     }
 
     /// The member on machine `member` has started.
-    pub fn observe_start(&mut self, member: usize) {
+    pub(crate) fn observe_start(&mut self, member: usize) {
         self.members.remove(&member);
     }
 
@@ -52,7 +52,7 @@ impl Leadership {
     ///
     /// # Errors
     /// The member still leads, although it has not heard from a quorum for too long.
-    pub fn check_quorum_contact(
+    pub(crate) fn check_quorum_contact(
         &mut self,
         now: Nanos,
         (member, id): (usize, NodeId),

@@ -21,9 +21,9 @@ use crate::devices::time::{Nanos, SECOND};
 mod in_time;
 mod time_to_live;
 
-pub use crate::plan::workload::client::is_reused;
+pub(crate) use crate::plan::workload::client::is_reused;
 use in_time::InTime;
-pub use time_to_live::Requester;
+pub(crate) use time_to_live::Requester;
 use time_to_live::TimeToLive;
 
 #[derive(Clone, Debug, Default)]
@@ -42,7 +42,7 @@ struct Lifetime {
 
 /// All leases, as members and clients know them.
 #[derive(Debug)]
-pub struct Leases {
+pub(crate) struct Leases {
     /// The latest lifetime of each lease ID.
     lifetimes: BTreeMap<LeaseId, Lifetime>,
     /// Leases that may end at any time, since a client tried to revoke them or to grant the same ID again.
@@ -58,7 +58,7 @@ pub struct Leases {
 impl Leases {
     /// For a cluster with this election timeout: a new leader extends all leases by it.
     #[must_use]
-    pub fn new(election: Nanos) -> Self {
+    pub(crate) fn new(election: Nanos) -> Self {
         Self {
             lifetimes: BTreeMap::new(),
             may_end_early: BTreeSet::new(),
@@ -70,7 +70,7 @@ impl Leases {
     }
 
     /// A client is about to request that the lease is revoked, or that this ID is granted.
-    pub fn allow_early_end(&mut self, id: LeaseId) {
+    pub(crate) fn allow_early_end(&mut self, id: LeaseId) {
         self.may_end_early.insert(id);
     }
 
@@ -78,7 +78,7 @@ impl Leases {
     ///
     /// # Errors
     /// It was revoked before, was granted another TTL, or ended before that time.
-    pub fn check_ttl_reply(&mut self, id: LeaseId, ttl: Ttl, sent: Nanos) -> Verdict {
+    pub(crate) fn check_ttl_reply(&mut self, id: LeaseId, ttl: Ttl, sent: Nanos) -> Verdict {
         if let Some(revoked) = self.revoked.get(&id)
             && *revoked < sent
             && !is_reused(id)
@@ -97,7 +97,7 @@ impl Leases {
     }
 
     /// The revocation of the lease was answered.
-    pub fn observe_revocation(&mut self, id: LeaseId, now: Nanos) {
+    pub(crate) fn observe_revocation(&mut self, id: LeaseId, now: Nanos) {
         self.revoked.insert(id, now);
     }
 
@@ -105,7 +105,7 @@ impl Leases {
     ///
     /// # Errors
     /// The lease ended early.
-    pub fn check_change(&mut self, change: &LeaseChange, now: Nanos) -> Verdict {
+    pub(crate) fn check_change(&mut self, change: &LeaseChange, now: Nanos) -> Verdict {
         match change {
             LeaseChange::Granted(lease) => {
                 let lifetime = self.lifetimes.entry(lease.id).or_default();
@@ -127,7 +127,7 @@ impl Leases {
 
     /// Whether the lease must be alive at `now`, according to what clients were told.
     #[must_use]
-    pub fn is_surely_alive(&self, id: LeaseId, now: Nanos) -> bool {
+    pub(crate) fn is_surely_alive(&self, id: LeaseId, now: Nanos) -> bool {
         !self.may_end_early.contains(&id) && self.lifetimes.get(&id).is_some_and(|lifetime| now < lifetime.until)
     }
 
@@ -135,7 +135,7 @@ impl Leases {
     ///
     /// # Errors
     /// The lease was still guaranteed to be alive.
-    pub fn check_missing(&self, id: LeaseId, now: Nanos) -> Verdict {
+    pub(crate) fn check_missing(&self, id: LeaseId, now: Nanos) -> Verdict {
         if !self.is_surely_alive(id, now) {
             return Ok(());
         }
@@ -150,7 +150,7 @@ impl Leases {
     ///
     /// # Errors
     /// By any leader's clock, one of them has expired more than `slack` ago.
-    pub fn check_all_ended(&self, now: Nanos, slack: Nanos) -> Result<bool, Violation> {
+    pub(crate) fn check_all_ended(&self, now: Nanos, slack: Nanos) -> Result<bool, Violation> {
         let mut all_ended = true;
         for (id, lifetime) in &self.lifetimes {
             if is_reused(*id) || lifetime.since.is_none() || lifetime.ended.is_some() {
@@ -170,13 +170,13 @@ impl Leases {
 
     /// Whether the lease had ended permanently before this time.
     #[must_use]
-    pub fn has_ended_before(&self, id: LeaseId, before: Nanos) -> bool {
+    pub(crate) fn has_ended_before(&self, id: LeaseId, before: Nanos) -> bool {
         let ended = self.lifetimes.get(&id).and_then(|lifetime| lifetime.ended);
         !is_reused(id) && ended.is_some_and(|ended| ended < before)
     }
 
     /// Forgets the leases that had ended before this time: no response names them any more.
-    pub fn prune(&mut self, before: Nanos) {
+    pub(crate) fn prune(&mut self, before: Nanos) {
         let mut gone: Vec<LeaseId> = self.lifetimes.keys().copied().collect();
         gone.retain(|id| self.has_ended_before(*id, before));
         for id in gone {

@@ -22,7 +22,7 @@ use crate::devices::name::Name;
 
 /// The feature level according to the log, and the levels that members support.
 #[derive(Debug)]
-pub struct Level {
+pub(crate) struct Level {
     /// The feature level after the entry at an index; both ascend.
     versions: Vec<(LogIndex, FeatureLevel)>,
     next: LogIndex,
@@ -37,7 +37,7 @@ pub struct Level {
 impl Level {
     /// For a cluster with these initial members.
     #[must_use]
-    pub fn new(members: impl Iterator<Item = NodeId>) -> Self {
+    pub(crate) fn new(members: impl Iterator<Item = NodeId>) -> Self {
         Self {
             versions: vec![(LogIndex(0), FeatureLevel(0))],
             next: LogIndex(1),
@@ -49,12 +49,12 @@ impl Level {
 
     /// Returns the number of times that the level was raised.
     #[must_use]
-    pub fn times_raised(&self) -> u64 {
+    pub(crate) fn times_raised(&self) -> u64 {
         self.versions.len() as u64 - 1
     }
 
     /// A member starts with a build that supports `level`.
-    pub fn observe_start(&mut self, id: NodeId, level: FeatureLevel) {
+    pub(crate) fn observe_start(&mut self, id: NodeId, level: FeatureLevel) {
         self.supported.insert(id, level);
     }
 
@@ -89,7 +89,7 @@ impl Level {
     ///
     /// # Errors
     /// A change does not raise the level, or raises it above the level that a member supports.
-    pub fn check_commit(&mut self, entries: &[Entry]) -> Verdict {
+    pub(crate) fn check_commit(&mut self, entries: &[Entry]) -> Verdict {
         for entry in entries {
             if entry.index != self.next {
                 continue;
@@ -144,7 +144,7 @@ impl Level {
     ///
     /// # Errors
     /// The log implies another level.
-    pub fn check_published(&self, member: usize, index: LogIndex, level: FeatureLevel) -> Verdict {
+    pub(crate) fn check_published(&self, member: usize, index: LogIndex, level: FeatureLevel) -> Verdict {
         let expected = self.at(index);
         if level == expected {
             return Ok(());

@@ -18,13 +18,13 @@ use quorate_jepsen::model::{Change, Kv};
 use super::lease::Leases;
 use super::{Oracle, Verdict};
 use crate::devices::time::Nanos;
-pub use crate::env::totals::LockCounters as Counters;
+pub(crate) use crate::env::totals::LockCounters as Counters;
 use crate::plan::workload::contender::{LossEvidence, PROTECTED, QUEUE, fence_of};
 use crate::plan::workload::observer::{Leader, ObservedSpan};
 
 /// Tracks the queue, and the contenders that believe that they hold the lock.
 #[derive(Debug)]
-pub struct Locks {
+pub(crate) struct Locks {
     /// The leases of the holders, by contender.
     holders: BTreeMap<usize, LeaseId>,
     last_holder: Option<usize>,
@@ -61,7 +61,7 @@ impl Locks {
     ///
     /// # Errors
     /// Another contender still holds the lock.
-    pub fn check_acquired(
+    pub(crate) fn check_acquired(
         &mut self,
         contender: usize,
         (lease, place, at): (LeaseId, Revision, Revision),
@@ -92,7 +92,7 @@ impl Locks {
     }
 
     /// A contender no longer counts as a holder: it may have requested that its key is deleted.
-    pub fn observe_release(&mut self, contender: usize) {
+    pub(crate) fn observe_release(&mut self, contender: usize) {
         self.holders.remove(&contender);
     }
 
@@ -100,7 +100,7 @@ impl Locks {
     ///
     /// # Errors
     /// The lease must still be alive.
-    pub fn check_lost(
+    pub(crate) fn check_lost(
         &mut self,
         contender: usize,
         lease: LeaseId,
@@ -123,7 +123,7 @@ impl Locks {
     ///
     /// # Errors
     /// The revision has a write that only the first contender in the queue may make.
-    pub fn check_revision<'a>(
+    pub(crate) fn check_revision<'a>(
         &mut self,
         revision: Revision,
         changes: impl Iterator<Item = (&'a KeyValue, bool)>,
@@ -139,7 +139,7 @@ impl Locks {
     ///
     /// # Errors
     /// The first violation.
-    pub fn check_history(&mut self, kv: &Kv) -> Verdict {
+    pub(crate) fn check_history(&mut self, kv: &Kv) -> Verdict {
         for revision in (self.checked_through.0 + 1..=kv.revision().0).map(Revision) {
             let change = |change: &'_ Change| match change {
                 Change::Put { kv, .. } => (kv.clone(), false),
@@ -167,7 +167,7 @@ impl Locks {
     ///
     /// # Errors
     /// The first violation.
-    pub fn check_run<'a>(
+    pub(crate) fn check_run<'a>(
         &mut self,
         kv: &Kv,
         observers: impl Iterator<Item = (&'a [ObservedSpan], Option<Revision>)>,

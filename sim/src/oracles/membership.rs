@@ -35,7 +35,7 @@ const LATE: Nanos = 15 * SECOND;
 type Records = BTreeMap<NodeId, Member>;
 
 /// The members in a response to a client.
-pub enum MemberReply<'a> {
+pub(crate) enum MemberReply<'a> {
     /// A list of members, and whether it was requested to be linearizable.
     List(&'a [pb::Member], bool),
     /// The members after a successful change.
@@ -44,7 +44,7 @@ pub enum MemberReply<'a> {
 
 /// Tracks the membership according to the log, and the versions that members and clients have seen.
 #[derive(Debug, Default)]
-pub struct Membership {
+pub(crate) struct Membership {
     /// The records after the entry at an index, ascending.
     versions: Vec<(LogIndex, Records)>,
     /// The members in `--initial-cluster`. A member lists them until it has applied the first records.
@@ -84,37 +84,37 @@ pub struct Membership {
 impl Membership {
     /// No members.
     #[must_use]
-    pub fn new(churn: Option<Churn>) -> Self {
+    pub(crate) fn new(churn: Option<Churn>) -> Self {
         let strict = churn.is_none_or(|churn| churn.strict);
         Self { versions: vec![(LogIndex(0), Records::new())], next: LogIndex(1), strict, ..Self::default() }
     }
 
     /// Sets the members in `--initial-cluster`.
     #[must_use]
-    pub fn with_initial_cluster(self, members: impl Iterator<Item = Member>) -> Self {
+    pub(crate) fn with_initial_cluster(self, members: impl Iterator<Item = Member>) -> Self {
         Self { configured: members.map(|member| (member.id, member)).collect(), ..self }
     }
 
     /// The records after the last committed entry.
     #[must_use]
-    pub fn latest(&self) -> &Records {
+    pub(crate) fn latest(&self) -> &Records {
         &self.versions.last().expect("there is always one").1
     }
 
     /// Whether the initial members are recorded.
     #[must_use]
-    pub fn is_bootstrapped(&self) -> bool {
+    pub(crate) fn is_bootstrapped(&self) -> bool {
         self.versions.len() > 1
     }
 
     /// Whether this member was removed.
     #[must_use]
-    pub fn is_removed(&self, id: NodeId) -> bool {
+    pub(crate) fn is_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id)
     }
 
     /// The configurations that are active somewhere, or may become active.
-    pub fn active_configs(&self) -> impl Iterator<Item = &Configuration> {
+    pub(crate) fn active_configs(&self) -> impl Iterator<Item = &Configuration> {
         self.committed.last().map(|(_, config)| config).into_iter().chain(self.uncommitted.values().flatten())
     }
 
@@ -122,7 +122,7 @@ impl Membership {
     ///
     /// # Errors
     /// A configuration is not a valid successor of the previous one, or was not committed by its own voters.
-    pub fn check_commit(&mut self, entries: &[Entry]) -> Verdict {
+    pub(crate) fn check_commit(&mut self, entries: &[Entry]) -> Verdict {
         self.check_commit_except(entries, None)
     }
 
@@ -265,7 +265,7 @@ impl Membership {
     }
 
     /// A client requests the promotion of `id`, at a time when every voter has committed at least `commit`.
-    pub fn observe_promotion_request(&mut self, id: NodeId, commit: LogIndex) {
+    pub(crate) fn observe_promotion_request(&mut self, id: NodeId, commit: LogIndex) {
         let first = self.promotions.entry(id).or_insert(commit);
         *first = commit.min(*first);
     }
@@ -290,7 +290,7 @@ impl Membership {
     /// # Errors
     /// Its configuration is neither the one in its log nor, if its log or its snapshot begins later, the one committed by
     /// then; or it leads, and has committed entries that no majority has durably.
-    pub fn check_raft(&mut self, raft: &Raft, log: DurableLog) -> Verdict {
+    pub(crate) fn check_raft(&mut self, raft: &Raft, log: DurableLog) -> Verdict {
         let (id, incarnation, status) = (raft.identity().member, raft.identity().incarnation, raft.status());
         self.logs.insert((id, incarnation), log);
         self.incarnations.insert(id, incarnation);
@@ -348,7 +348,7 @@ impl Membership {
     ///
     /// # Errors
     /// Another configuration is committed there.
-    pub fn check_log_start(&self, machine: usize, start: LogIndex, config: &Configuration) -> Verdict {
+    pub(crate) fn check_log_start(&self, machine: usize, start: LogIndex, config: &Configuration) -> Verdict {
         let Some(expected) = self.committed_at(start).filter(|committed| *committed != config) else { return Ok(()) };
         let text =
             format!("the log of {machine} starts after {start} with {config}, not {expected}", machine = Name(machine));
@@ -364,7 +364,7 @@ impl Membership {
     ///
     /// # Errors
     /// No committed configuration names its incarnation.
-    pub fn check_readmission(&self, identity: &Identity) -> Verdict {
+    pub(crate) fn check_readmission(&self, identity: &Identity) -> Verdict {
         let Identity { member, incarnation, .. } = *identity;
         let applied = self.committed.iter().flat_map(|(_, config)| config.members());
         if applied.chain(self.admitted.iter().copied()).any(|named| named == (member, incarnation)) {
@@ -374,7 +374,7 @@ impl Membership {
     }
 
     /// A configuration is in a member's log.
-    pub fn observe_configuration(&mut self, index: LogIndex, config: &Configuration) {
+    pub(crate) fn observe_configuration(&mut self, index: LogIndex, config: &Configuration) {
         if self.committed.last().is_none_or(|(committed, _)| index > *committed) {
             let known = self.uncommitted.entry(index).or_default();
             if !known.contains(config) {
@@ -387,7 +387,7 @@ impl Membership {
     ///
     /// # Errors
     /// It campaigns although it is a learner, or although it was removed and a majority has known that for long.
-    pub fn check_candidate(&mut self, now: Nanos, id: NodeId, status: &Status) -> Verdict {
+    pub(crate) fn check_candidate(&mut self, now: Nanos, id: NodeId, status: &Status) -> Verdict {
         if status.role != Role::Candidate && status.role != Role::Leader {
             return Ok(());
         }
@@ -417,7 +417,7 @@ impl Membership {
     ///
     /// # Errors
     /// `peer` was not removed.
-    pub fn check_peer_removal(&mut self, now: Nanos, id: NodeId, peer: NodeId) -> Verdict {
+    pub(crate) fn check_peer_removal(&mut self, now: Nanos, id: NodeId, peer: NodeId) -> Verdict {
         self.known_removals.entry((id, peer)).or_insert(now);
         self.check_removed(peer, "is ignored by others")
     }
@@ -426,7 +426,7 @@ impl Membership {
     ///
     /// # Errors
     /// It was not removed.
-    pub fn check_removed(&self, id: NodeId, what: &str) -> Verdict {
+    pub(crate) fn check_removed(&self, id: NodeId, what: &str) -> Verdict {
         match self.removed.contains(&id) {
             true => Ok(()),
             false => Err(Oracle::Membership.violation(format!("{id:?} {what}, but was not removed"))),
@@ -434,7 +434,7 @@ impl Membership {
     }
 
     /// A member has lost its disk.
-    pub fn observe_lost_disk(&mut self, id: NodeId) {
+    pub(crate) fn observe_lost_disk(&mut self, id: NodeId) {
         self.known_removals.retain(|(observer, _), _| *observer != id);
         self.incarnations.remove(&id);
         self.promotions.insert(id, LogIndex(0));
@@ -444,7 +444,7 @@ impl Membership {
     ///
     /// # Errors
     /// They do not follow from the log.
-    pub fn check_published(&self, machine: usize, applied: LogIndex, members: &Members) -> Verdict {
+    pub(crate) fn check_published(&self, machine: usize, applied: LogIndex, members: &Members) -> Verdict {
         let (index, expected) =
             self.versions.iter().rev().find(|(index, _)| *index <= applied).expect("version 0 is at index 0");
         let is_expected = self.has_auth || members.iter().eq(expected.values());
@@ -460,7 +460,7 @@ impl Membership {
     /// Returns the oldest version that a linearizable request may see if it is sent now. Pass it to
     /// [`Membership::check_reply`].
     #[must_use]
-    pub fn floor(&self) -> usize {
+    pub(crate) fn floor(&self) -> usize {
         self.floor
     }
 
@@ -468,7 +468,7 @@ impl Membership {
     ///
     /// # Errors
     /// The member list never existed, or was already outdated when the request was sent.
-    pub fn check_reply(&mut self, reply: &MemberReply<'_>, floor: usize) -> Verdict {
+    pub(crate) fn check_reply(&mut self, reply: &MemberReply<'_>, floor: usize) -> Verdict {
         let (list, floor) = match reply {
             MemberReply::List(list, true) | MemberReply::Changed(list) => (list, floor),
             MemberReply::List(list, false) => (list, 0),
@@ -497,7 +497,7 @@ impl Membership {
     }
 
     /// Whether `test` has held at any time since [`Membership::floor`] was `floor`.
-    pub fn was_ever(&self, floor: usize, test: impl Fn(&Records) -> bool) -> bool {
+    pub(crate) fn was_ever(&self, floor: usize, test: impl Fn(&Records) -> bool) -> bool {
         self.has_auth || self.versions[floor..].iter().any(|(_, records)| test(records))
     }
 }

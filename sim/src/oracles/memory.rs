@@ -18,7 +18,7 @@ fn leak(member: usize, what: &str) -> Verdict {
 ///
 /// # Errors
 /// The process has no leader, and holds more abandoned reads than live ones.
-pub fn check_reads(member: usize, process: &Process) -> Verdict {
+pub(crate) fn check_reads(member: usize, process: &Process) -> Verdict {
     let (reads, waiting) = (process.replica().memory_for_clients().1, process.requests_waiting());
     // A starting member has a read of its own.
     let waiting = waiting + usize::from(process.gate().holds_connections());
@@ -32,7 +32,7 @@ pub fn check_reads(member: usize, process: &Process) -> Verdict {
 ///
 /// # Errors
 /// It follows a leader and keeps commands, although no request waits. It could propose them long after they timed out.
-pub fn check_commands(member: usize, process: &Process) -> Verdict {
+pub(crate) fn check_commands(member: usize, process: &Process) -> Verdict {
     let status = process.status();
     if status.role != Role::Follower || status.leader.is_none() || process.requests_waiting() > 0 {
         return Ok(());
@@ -57,7 +57,7 @@ pub(crate) fn check_log(member: usize, raft: &Raft, applied: LogIndex) -> Verdic
 /// # Errors
 /// It exceeds the budget, keeps a charge for nothing, queues events without a charge, lets a call wait without end, or
 /// refuses a call that it could serve.
-pub fn check_budget(member: usize, process: &Process) -> Verdict {
+pub(crate) fn check_budget(member: usize, process: &Process) -> Verdict {
     process
         .budget_violation()
         .map_or(Ok(()), |what| Err(Oracle::Memory.suspicion(format!("{member} {what}", member = Name(member)))))
@@ -68,7 +68,7 @@ pub fn check_budget(member: usize, process: &Process) -> Verdict {
 /// # Errors
 /// It keeps more than the published version, those of running backups and, on a leader, the versions in snapshots for current and former
 /// followers.
-pub fn check_versions(member: usize, process: &Process, versions: usize, machines: usize) -> Verdict {
+pub(crate) fn check_versions(member: usize, process: &Process, versions: usize, machines: usize) -> Verdict {
     let needed = if process.status().role == Role::Leader { 2 * machines } else { 1 };
     let needed = needed + process.space.backups.len();
     if versions <= needed { Ok(()) } else { leak(member, &format!("{versions} versions of its rows")) }

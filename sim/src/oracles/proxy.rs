@@ -18,10 +18,10 @@ use quorate_member::proxy::watch::{ClientId, Connect};
 use quorate_member::service::watch::WatchReply;
 use quorate_member::status::Status;
 
-pub use self::cache::CacheChecker;
+pub(crate) use self::cache::CacheChecker;
 use super::{Oracle, Verdict};
 use crate::devices::time::{Nanos, SECOND};
-pub use crate::env::totals::ProxyCounters as Counters;
+pub(crate) use crate::env::totals::ProxyCounters as Counters;
 use crate::plan::workload::Token;
 
 /// A proxy finds a member that has been serving for this long, even if all other members hang.
@@ -35,7 +35,7 @@ const IDLE_TIME_MIN: Nanos = 5 * SECOND;
 
 /// Checks the watch streams between clients and the proxy.
 #[derive(Debug, Default)]
-pub struct StreamChecker {
+pub(crate) struct StreamChecker {
     streams: BTreeMap<ClientId, Stream>,
     /// When a member last allowed a token to watch a key and range end.
     allowed: BTreeMap<(Option<Token>, Bytes, Bytes), Nanos>,
@@ -69,7 +69,7 @@ fn suspicion(text: String) -> Verdict {
 
 impl StreamChecker {
     /// Records whether the member on a machine could serve the proxy now.
-    pub fn observe_member(&mut self, now: Nanos, member: usize, is_serving: bool) {
+    pub(crate) fn observe_member(&mut self, now: Nanos, member: usize, is_serving: bool) {
         if is_serving {
             self.serving_since.entry(member).or_insert(now);
         } else {
@@ -78,7 +78,7 @@ impl StreamChecker {
     }
 
     /// A member has sent `response` on the stream that `connect` opened.
-    pub fn observe_member_response(&mut self, now: Nanos, connect: &Connect, response: &pb::WatchResponse) {
+    pub(crate) fn observe_member_response(&mut self, now: Nanos, connect: &Connect, response: &pb::WatchResponse) {
         let Connect { token, create, .. } = connect;
         if response.created && response.canceled {
             self.refused.insert(token.clone());
@@ -93,17 +93,23 @@ impl StreamChecker {
     }
 
     /// A client has opened a stream.
-    pub fn observe_open(&mut self, client: ClientId, token: Option<Token>, requires_leader: bool) {
+    pub(crate) fn observe_open(&mut self, client: ClientId, token: Option<Token>, requires_leader: bool) {
         self.streams.insert(client, Stream { token, requires_leader, ..Stream::default() });
     }
 
     /// A client's stream has ended.
-    pub fn observe_close(&mut self, client: ClientId) {
+    pub(crate) fn observe_close(&mut self, client: ClientId) {
         self.streams.remove(&client);
     }
 
     /// A request has arrived at the proxy while the store is at `revision`.
-    pub fn observe_request(&mut self, now: Nanos, client: ClientId, request: &pb::WatchRequest, revision: Revision) {
+    pub(crate) fn observe_request(
+        &mut self,
+        now: Nanos,
+        client: ClientId,
+        request: &pb::WatchRequest,
+        revision: Revision,
+    ) {
         let Some(stream) = self.streams.get_mut(&client) else { return };
         match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) => stream.creations.push_back((now, create.clone())),
@@ -119,7 +125,7 @@ impl StreamChecker {
     ///
     /// # Errors
     /// The reply answers the wrong creation, or creates a watcher that no member has allowed.
-    pub fn check_reply(&mut self, client: ClientId, reply: &WatchReply, counters: &mut Counters) -> Verdict {
+    pub(crate) fn check_reply(&mut self, client: ClientId, reply: &WatchReply, counters: &mut Counters) -> Verdict {
         let stream = self.streams.get_mut(&client).expect("replies go to open streams");
         if !reply.created {
             if reply.canceled {
@@ -151,7 +157,7 @@ impl StreamChecker {
     ///
     /// # Errors
     /// The stream could have continued.
-    pub fn check_end(&self, now: Nanos, client: ClientId, status: &Status) -> Verdict {
+    pub(crate) fn check_end(&self, now: Nanos, client: ClientId, status: &Status) -> Verdict {
         let stream = &self.streams[&client];
         let serving = self.serving_since.iter().find(|(_, since)| **since + SEARCH_TIME_MAX <= now);
         let is_justified = if *status == Error::NoLeader.into() {
@@ -170,7 +176,7 @@ impl StreamChecker {
     ///
     /// # Errors
     /// A creation or a progress request was not answered.
-    pub fn check_answered(&self, now: Nanos) -> Verdict {
+    pub(crate) fn check_answered(&self, now: Nanos) -> Verdict {
         for (client, stream) in &self.streams {
             if let Some((_, create)) = stream.creations.front().filter(|(at, _)| at + IDLE_TIME_MIN < now) {
                 return suspicion(format!("{client:?} has received no answer to {create:?}"));

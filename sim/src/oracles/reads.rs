@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use super::{Oracle, Verdict};
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;
-pub use crate::env::event::VectorClock;
+pub(crate) use crate::env::event::VectorClock;
 use crate::env::member::CallId;
 
 /// Tracks when each member last heard from each other member. It requires a fixed membership.
 #[derive(Debug)]
-pub struct Reads {
+pub(crate) struct Reads {
     heard: Vec<VectorClock>,
     /// The last call of each client at each member, and when it arrived.
     calls: BTreeMap<(usize, usize), (CallId, Nanos)>,
@@ -24,27 +24,27 @@ pub struct Reads {
 impl Reads {
     /// Creates the oracle for a cluster with this many members.
     #[must_use]
-    pub fn new(members: usize) -> Self {
+    pub(crate) fn new(members: usize) -> Self {
         Self { heard: vec![vec![0; members].into(); members], calls: BTreeMap::new() }
     }
 
     /// The clock of a frame that `member` sends now.
     #[must_use]
-    pub fn clock(&self, now: Nanos, member: usize) -> VectorClock {
+    pub(crate) fn clock(&self, now: Nanos, member: usize) -> VectorClock {
         let mut clock = self.heard[member].clone();
         clock[member] = now;
         clock
     }
 
     /// A frame with this clock has arrived at `member`.
-    pub fn observe_frame(&mut self, member: usize, clock: &[Nanos]) {
+    pub(crate) fn observe_frame(&mut self, member: usize, clock: &[Nanos]) {
         for (heard, at) in self.heard[member].iter_mut().zip(clock) {
             *heard = (*heard).max(*at);
         }
     }
 
     /// A call has arrived at `member`.
-    pub fn observe_call(&mut self, now: Nanos, member: usize, call: CallId) {
+    pub(crate) fn observe_call(&mut self, now: Nanos, member: usize, call: CallId) {
         self.calls.insert((member, call.client), (call, now));
     }
 
@@ -52,7 +52,7 @@ impl Reads {
     ///
     /// # Errors
     /// The member has not heard from a majority since the call arrived.
-    pub fn check_confirmed(&self, now: Nanos, member: usize, call: CallId) -> Verdict {
+    pub(crate) fn check_confirmed(&self, now: Nanos, member: usize, call: CallId) -> Verdict {
         let Some((_, arrived)) = self.calls.get(&(member, call.client)).filter(|(last, _)| *last == call) else {
             return Ok(());
         };

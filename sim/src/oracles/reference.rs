@@ -39,7 +39,7 @@ mod lifetimes;
 mod quotas;
 mod rows;
 
-pub use lifetimes::Lifetimes;
+pub(crate) use lifetimes::Lifetimes;
 
 /// The result of a command.
 type Result<T = Outcome> = std::result::Result<T, Error>;
@@ -62,7 +62,7 @@ struct State {
 
 /// A session of a user.
 #[derive(Clone, Debug)]
-pub struct Session {
+pub(crate) struct Session {
     /// The user.
     pub user: String,
     /// The entry that opened it.
@@ -75,7 +75,7 @@ pub struct Session {
 
 /// An automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AutomaticCompaction {
+pub(crate) struct AutomaticCompaction {
     /// The new compacted revision.
     pub at: Revision,
     /// The revision of the store at that time.
@@ -84,7 +84,7 @@ pub struct AutomaticCompaction {
 
 /// The reference store, with the states and results that members are compared against.
 #[derive(Debug)]
-pub struct Reference {
+pub(crate) struct Reference {
     mode: Option<AutoCompaction>,
     /// Records which keys are attached to which lease.
     tracks_leases: bool,
@@ -141,7 +141,7 @@ pub struct Reference {
 impl Reference {
     /// An empty store with this mode of automatic compaction.
     #[must_use]
-    pub fn new(mode: Option<AutoCompaction>, tracks_leases: bool) -> Self {
+    pub(crate) fn new(mode: Option<AutoCompaction>, tracks_leases: bool) -> Self {
         let empty = State {
             revision: Revision(1),
             compacted: Revision(-1),
@@ -188,13 +188,13 @@ impl Reference {
 
     /// The last entry that any member knows to be committed.
     #[must_use]
-    pub fn last_committed(&self) -> LogIndex {
+    pub(crate) fn last_committed(&self) -> LogIndex {
         LogIndex(self.states.next() - 1)
     }
 
     /// The states from one entry through another that a member may have had. Of the pruned ones, only the empty state
     /// counts.
-    pub fn states(&self, from: LogIndex, through: LogIndex) -> impl Iterator<Item = LogIndex> {
+    pub(crate) fn states(&self, from: LogIndex, through: LogIndex) -> impl Iterator<Item = LogIndex> {
         let known = from.0.max(self.states.first())..=through.0;
         let empty = (from == LogIndex(0) && !known.contains(&0)).then_some(from);
         empty.into_iter().chain(known.map(LogIndex))
@@ -202,13 +202,13 @@ impl Reference {
 
     /// The store's revision after the entry, and its compacted revision.
     #[must_use]
-    pub fn revisions(&self, at: LogIndex) -> (Revision, Revision) {
+    pub(crate) fn revisions(&self, at: LogIndex) -> (Revision, Revision) {
         (self.state(at).revision, self.state(at).compacted)
     }
 
     /// Users and roles after the entry.
     #[must_use]
-    pub fn monitor(&self, at: LogIndex) -> &Monitor {
+    pub(crate) fn monitor(&self, at: LogIndex) -> &Monitor {
         &self.state(at).monitor
     }
 
@@ -224,17 +224,17 @@ impl Reference {
 
     /// The hash of a user's password after the entry.
     #[must_use]
-    pub fn password_hash(&self, user: &str, at: LogIndex) -> Option<&String> {
+    pub(crate) fn password_hash(&self, user: &str, at: LogIndex) -> Option<&String> {
         self.state(at).passwords.get(user)?.as_ref()
     }
 
     /// The logical bytes of the states that members have published, from one entry through another.
-    pub fn bytes(&self, from: LogIndex, through: LogIndex) -> impl Iterator<Item = u64> {
+    pub(crate) fn bytes(&self, from: LogIndex, through: LogIndex) -> impl Iterator<Item = u64> {
         self.bytes.range(from..=through).map(|(_, (bytes, _))| *bytes)
     }
 
     /// Like [`Reference::bytes`], with the entry of each state.
-    pub fn sizes(&self, from: LogIndex, through: LogIndex) -> impl Iterator<Item = (LogIndex, u64)> {
+    pub(crate) fn sizes(&self, from: LogIndex, through: LogIndex) -> impl Iterator<Item = (LogIndex, u64)> {
         let shown = (from <= through).then(|| self.bytes.range(from..=through));
         shown.into_iter().flatten().map(|(at, (bytes, _))| (*at, *bytes))
     }
@@ -248,24 +248,24 @@ impl Reference {
 
     /// Whether this alarm was on after the entry.
     #[must_use]
-    pub fn has_alarm(&self, alarm: Alarm, at: LogIndex) -> bool {
+    pub(crate) fn has_alarm(&self, alarm: Alarm, at: LogIndex) -> bool {
         self.alarms_at(at).contains(&alarm)
     }
 
     /// The entries since the last call that raise a NOSPACE alarm, and the member that each names.
-    pub fn take_no_space_alarms(&mut self) -> Vec<(LogIndex, NodeId)> {
+    pub(crate) fn take_no_space_alarms(&mut self) -> Vec<(LogIndex, NodeId)> {
         std::mem::take(&mut self.no_space_alarms)
     }
 
     /// Whether an alarm of this kind was on after the entry.
     #[must_use]
-    pub fn is_alarmed(&self, kind: AlarmKind, at: LogIndex) -> bool {
+    pub(crate) fn is_alarmed(&self, kind: AlarmKind, at: LogIndex) -> bool {
         self.alarms_at(at).iter().any(|alarm| alarm.kind == kind)
     }
 
     /// Whether an entry after `from`, up to `through`, has made this change of users and roles. Passwords are not compared.
     #[must_use]
-    pub fn has_auth_change(&self, command: &AuthCommand, from: LogIndex, through: LogIndex) -> bool {
+    pub(crate) fn has_auth_change(&self, command: &AuthCommand, from: LogIndex, through: LogIndex) -> bool {
         let command = without_password(command);
         let later = self.auth_changes.iter().rev().take_while(|(at, _)| *at > from);
         later.filter(|(at, _)| *at <= through).any(|(_, made)| *made == command)
@@ -273,19 +273,19 @@ impl Reference {
 
     /// The session of a token, open or closed.
     #[must_use]
-    pub fn session(&self, token: &str) -> Option<&Session> {
+    pub(crate) fn session(&self, token: &str) -> Option<&Session> {
         self.sessions.get(token)
     }
 
     /// The tokens of all sessions that were opened up to this entry, except the first `known` ones.
-    pub fn tokens(&self, known: usize, through: LogIndex) -> impl Iterator<Item = &str> {
+    pub(crate) fn tokens(&self, known: usize, through: LogIndex) -> impl Iterator<Item = &str> {
         let tokens = self.tokens[known..].iter().map(String::as_str);
         tokens.take_while(move |token| self.sessions[*token].opened <= through)
     }
 
     /// The keys of a lease after the entry.
     #[must_use]
-    pub fn attached(&self, lease: LeaseId, at: LogIndex) -> &[Blob] {
+    pub(crate) fn attached(&self, lease: LeaseId, at: LogIndex) -> &[Blob] {
         let Some(history) = self.attached.get(&lease) else { return &[] };
         let known = history.partition_point(|(since, _)| *since <= at);
         if known == 0 { &[] } else { &history[known - 1].1 }
@@ -293,13 +293,13 @@ impl Reference {
 
     /// The keys of all leases after the entry.
     #[must_use]
-    pub fn all_attached(&self, at: LogIndex) -> Vec<Blob> {
+    pub(crate) fn all_attached(&self, at: LogIndex) -> Vec<Blob> {
         self.attached.keys().flat_map(|lease| self.attached(*lease, at)).cloned().collect()
     }
 
     /// The leases that existed after the entry.
     #[must_use]
-    pub fn leases(&self, at: LogIndex) -> &BTreeSet<LeaseId> {
+    pub(crate) fn leases(&self, at: LogIndex) -> &BTreeSet<LeaseId> {
         &self.state(at).leases
     }
 
@@ -307,7 +307,7 @@ impl Reference {
     ///
     /// # Errors
     /// An automatic compaction removes too much history, or a member was denied its own command.
-    pub fn check_commit(
+    pub(crate) fn check_commit(
         &mut self,
         now: Nanos,
         entries: &[Entry],
@@ -459,7 +459,7 @@ impl Reference {
     }
 
     /// Forgets the states before this entry: no member can come back to them, and no response depends on them.
-    pub fn prune(&mut self, before: LogIndex) {
+    pub(crate) fn prune(&mut self, before: LogIndex) {
         self.states.prune(before.0);
         let compacted = self.state(LogIndex(self.states.first())).compacted;
         self.usage.iter_mut().for_each(|usage| usage.prune(compacted.0));
@@ -549,7 +549,7 @@ impl Reference {
     ///
     /// # Errors
     /// The results differ from the reference.
-    pub fn check_applied(&mut self, member: usize, applied: &Applied) -> Verdict {
+    pub(crate) fn check_applied(&mut self, member: usize, applied: &Applied) -> Verdict {
         let at = applied.index;
         let fail =
             |what: String| Err(Oracle::Reference.violation(format!("{member} at {at}: {what}", member = Name(member))));
@@ -581,7 +581,7 @@ impl Reference {
     ///
     /// # Errors
     /// It differs from the reference, or from the state that another member has published.
-    pub fn check_published(&mut self, member: usize, at: LogIndex, view: &View) -> Verdict {
+    pub(crate) fn check_published(&mut self, member: usize, at: LogIndex, view: &View) -> Verdict {
         let fail =
             |what: String| Err(Oracle::Reference.violation(format!("{member} at {at}: {what}", member = Name(member))));
         let &State { revision, compacted, .. } = self.state(at);
@@ -617,7 +617,7 @@ impl Reference {
 
     /// Whether there are any leases.
     #[must_use]
-    pub fn has_leases(&self) -> bool {
+    pub(crate) fn has_leases(&self) -> bool {
         !self.model.leases().is_empty()
     }
 
@@ -626,7 +626,7 @@ impl Reference {
     ///
     /// # Errors
     /// A lease still exists.
-    pub fn check_leases_expired(&self) -> Verdict {
+    pub(crate) fn check_leases_expired(&self) -> Verdict {
         let Some((lease, ttl)) = self.model.leases().first_key_value() else { return Ok(()) };
         let text = format!("lease {lease}, granted for {} s and no longer renewed, has not expired", ttl.0);
         Err(Oracle::Lease.suspicion(text))
@@ -641,7 +641,7 @@ impl Reference {
 
     /// The alarms that were on after the entry.
     #[must_use]
-    pub fn alarms_at(&self, at: LogIndex) -> &BTreeSet<Alarm> {
+    pub(crate) fn alarms_at(&self, at: LogIndex) -> &BTreeSet<Alarm> {
         &self.state(at).alarms
     }
 }
@@ -649,13 +649,13 @@ impl Reference {
 impl Session {
     /// Whether it was open after the entry.
     #[must_use]
-    pub fn is_open(&self, at: LogIndex) -> bool {
+    pub(crate) fn is_open(&self, at: LogIndex) -> bool {
         self.opened <= at && self.closed.is_none_or(|closed| at < closed)
     }
 
     /// Whether its user's password had this hash when it was opened.
     #[must_use]
-    pub fn had_hash(&self, hash: &str) -> bool {
+    pub(crate) fn had_hash(&self, hash: &str) -> bool {
         self.hash.as_deref() == Some(hash)
     }
 }

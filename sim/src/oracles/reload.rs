@@ -27,7 +27,7 @@ impl Parallel for Staging {
 /// # Errors
 /// The rows cannot be loaded, or give a different state. Keys are not compared, because client reads check them
 /// constantly.
-pub fn check(member: usize, store: &Store, rows: &(dyn Rows + Sync)) -> Verdict {
+pub(crate) fn check(member: usize, store: &Store, rows: &(dyn Rows + Sync)) -> Verdict {
     let fail = |text: String| Err(Oracle::Reload.violation(format!("{member} {text}", member = Name(member))));
     let state = |store: &Store| {
         let view = store.view();

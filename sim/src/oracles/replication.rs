@@ -21,7 +21,7 @@ const NEGLECT_MAX: Nanos = 3 * SECOND;
 
 /// What each leader has heard from its followers.
 #[derive(Debug)]
-pub struct Replication {
+pub(crate) struct Replication {
     heartbeat: Nanos,
     /// By the leader's machine and the follower.
     followers: BTreeMap<(usize, NodeId), Follower>,
@@ -43,12 +43,12 @@ struct Follower {
 impl Replication {
     /// For members with this heartbeat interval.
     #[must_use]
-    pub fn new(heartbeat: Nanos) -> Self {
+    pub(crate) fn new(heartbeat: Nanos) -> Self {
         Self { heartbeat, followers: BTreeMap::new() }
     }
 
     /// The member on machine `leader` sends entries, or a chunk of this snapshot.
-    pub fn observe_sent(&mut self, leader: usize, to: NodeId, snapshot: Option<SnapshotId>) {
+    pub(crate) fn observe_sent(&mut self, leader: usize, to: NodeId, snapshot: Option<SnapshotId>) {
         if let Some(follower) = self.followers.get_mut(&(leader, to))
             && (snapshot.is_none() || snapshot != follower.lost)
         {
@@ -57,7 +57,7 @@ impl Replication {
     }
 
     /// Records a report to machine `leader` that `from` needs this snapshot from its beginning.
-    pub fn observe_lost_snapshot(&mut self, leader: usize, from: NodeId, snapshot: SnapshotId) {
+    pub(crate) fn observe_lost_snapshot(&mut self, leader: usize, from: NodeId, snapshot: SnapshotId) {
         if let Some(follower) = self.followers.get_mut(&(leader, from)) {
             follower.lost = Some(snapshot);
         }
@@ -68,7 +68,7 @@ impl Replication {
     ///
     /// # Errors
     /// The sender has been neglected for too long.
-    pub fn check_message(
+    pub(crate) fn check_message(
         &mut self,
         now: Nanos,
         (leader, raft, is_ready): (usize, &Raft, bool),
@@ -114,7 +114,7 @@ impl Replication {
     ///
     /// # Errors
     /// One of its match indexes is beyond what the follower has acknowledged to it.
-    pub fn check_match_indexes(&self, leader: usize, raft: &Raft) -> Verdict {
+    pub(crate) fn check_match_indexes(&self, leader: usize, raft: &Raft) -> Verdict {
         let term = raft.status().term;
         for matched in raft.match_indexes().filter(|matched| matched.member != raft.identity().member) {
             let follower = self.followers.get(&(leader, matched.member)).filter(|follower| follower.term == term);

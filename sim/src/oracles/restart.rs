@@ -37,7 +37,7 @@ struct Boot {
 
 /// The oracles `served`, `published`, `voting` and `session`.
 #[derive(Debug, Default)]
-pub struct Restarts {
+pub(crate) struct Restarts {
     /// The newest state that each member has served, by its applied index.
     served: BTreeMap<NodeId, LogIndex>,
     boots: BTreeMap<NodeId, Boot>,
@@ -47,17 +47,17 @@ pub struct Restarts {
 
 impl Restarts {
     /// A process of `member` starts while the log is committed up to `committed`.
-    pub fn observe_start(&mut self, now: Nanos, member: NodeId, committed: LogIndex) {
+    pub(crate) fn observe_start(&mut self, now: Nanos, member: NodeId, committed: LogIndex) {
         self.boots.insert(member, Boot { started: now, committed, sessions_lost: now, ..Boot::default() });
     }
 
     /// `member` has replaced its state by a snapshot, which ends its sessions.
-    pub fn observe_restore(&mut self, now: Nanos, member: NodeId) {
+    pub(crate) fn observe_restore(&mut self, now: Nanos, member: NodeId) {
         self.boots.entry(member).or_default().sessions_lost = now;
     }
 
     /// A member that was started as `own` has `record` in its state after `applied`.
-    pub fn observe_record(&mut self, own: &Member, record: Option<&Member>, applied: LogIndex) {
+    pub(crate) fn observe_record(&mut self, own: &Member, record: Option<&Member>, applied: LogIndex) {
         let boot = self.boots.entry(own.id).or_default();
         boot.has_record = record.is_some();
         boot.was_learner |= record.is_some_and(|record| record.is_learner);
@@ -67,12 +67,12 @@ impl Restarts {
     }
 
     /// A login that arrived at time `arrived` has returned `token`.
-    pub fn observe_login(&mut self, token: Token, arrived: Nanos) {
+    pub(crate) fn observe_login(&mut self, token: Token, arrived: Nanos) {
         self.logins.insert(token, arrived);
     }
 
     /// The tokens that logins have returned.
-    pub fn tokens(&self) -> impl Iterator<Item = &Token> {
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = &Token> {
         self.logins.keys()
     }
 
@@ -80,7 +80,7 @@ impl Restarts {
     ///
     /// # Errors
     /// The member has served a newer state before.
-    pub fn check_served(&mut self, member: NodeId, applied: LogIndex) -> Verdict {
+    pub(crate) fn check_served(&mut self, member: NodeId, applied: LogIndex) -> Verdict {
         let newest = self.served.entry(member).or_default();
         if applied < *newest {
             let text = format!("{member:?} serves the state at index {applied}, but has already served index {newest}");
@@ -94,7 +94,7 @@ impl Restarts {
     ///
     /// # Errors
     /// No state since its start has listed the member with its name and client URLs.
-    pub fn check_ready(&self, now: Nanos, member: NodeId) -> Verdict {
+    pub(crate) fn check_ready(&self, now: Nanos, member: NodeId) -> Verdict {
         let boot = self.boots[&member];
         let has_no_record = !boot.has_record && now >= boot.started + RECORD_WAIT_MIN;
         if has_no_record || boot.listed_at.is_some_and(|applied| applied >= boot.committed) {
@@ -108,7 +108,7 @@ impl Restarts {
     ///
     /// # Errors
     /// A quorum of `config` can need another member in place of this one, so stopping that member would stop the cluster.
-    pub fn check_vote(
+    pub(crate) fn check_vote(
         &self,
         now: Nanos,
         (member, incarnation): (NodeId, Incarnation),
@@ -128,7 +128,7 @@ impl Restarts {
     ///
     /// # Errors
     /// The session was opened since the member last lost its sessions, and cannot have expired.
-    pub fn check_refusal(&self, now: Nanos, member: NodeId, token: &Token, ttl: Duration) -> Verdict {
+    pub(crate) fn check_refusal(&self, now: Nanos, member: NodeId, token: &Token, ttl: Duration) -> Verdict {
         let Some(&login) = self.logins.get(token) else { return Ok(()) };
         // The margin covers a member's clock that runs fast.
         let may_have_expired = Duration::from_nanos(now - login) >= ttl * 3 / 4;
@@ -142,7 +142,7 @@ impl Restarts {
 
 /// Whether `record` has the name and client URLs of `own`.
 #[must_use]
-pub fn is_listed(own: &Member, record: Option<&Member>) -> bool {
+pub(crate) fn is_listed(own: &Member, record: Option<&Member>) -> bool {
     record.is_some_and(|record| (&record.name, &record.client_urls) == (&own.name, &own.client_urls))
 }
 

@@ -42,7 +42,7 @@ static IS_IGNORED: AtomicBool = AtomicBool::new(false);
 
 /// Switches this oracle off for the whole process, so that a test can show what the other oracles detect.
 #[cfg(feature = "mutants")]
-pub fn ignore_rules() {
+pub(crate) fn ignore_rules() {
     IS_IGNORED.store(true, Ordering::Relaxed);
 }
 

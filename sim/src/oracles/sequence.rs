@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// Values with consecutive numbers.
 #[derive(Clone, Debug)]
-pub struct Sequence<T> {
+pub(crate) struct Sequence<T> {
     first: u64,
     values: VecDeque<T>,
 }
@@ -12,60 +12,60 @@ pub struct Sequence<T> {
 impl<T> Sequence<T> {
     /// An empty sequence, whose first value will have this number.
     #[must_use]
-    pub fn new(first: u64) -> Self {
+    pub(crate) fn new(first: u64) -> Self {
         Self { first, values: VecDeque::new() }
     }
 
     /// A sequence of one value, which has this number.
     #[must_use]
-    pub fn of(first: u64, value: T) -> Self {
+    pub(crate) fn of(first: u64, value: T) -> Self {
         Self { first, values: [value].into() }
     }
 
     /// The number of the oldest value, or of the next one if there is none.
     #[must_use]
-    pub fn first(&self) -> u64 {
+    pub(crate) fn first(&self) -> u64 {
         self.first
     }
 
     /// The number that the next value will have.
     #[must_use]
-    pub fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         self.first + self.values.len() as u64
     }
 
     /// Appends a value.
-    pub fn push(&mut self, value: T) {
+    pub(crate) fn push(&mut self, value: T) {
         self.values.push_back(value);
     }
 
     /// The value with this number; `None` if it is pruned, or not there yet.
     #[must_use]
-    pub fn get(&self, number: u64) -> Option<&T> {
+    pub(crate) fn get(&self, number: u64) -> Option<&T> {
         self.values.get(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
     /// Whether the value with this number is pruned.
     #[must_use]
-    pub fn is_pruned(&self, number: u64) -> bool {
+    pub(crate) fn is_pruned(&self, number: u64) -> bool {
         number < self.first
     }
 
     /// The newest value.
     #[must_use]
-    pub fn last(&self) -> Option<&T> {
+    pub(crate) fn last(&self) -> Option<&T> {
         self.values.back()
     }
 
     /// The newest value for which `test` holds, and its number.
     #[must_use]
-    pub fn rfind(&self, test: impl Fn(&T) -> bool) -> Option<(u64, &T)> {
+    pub(crate) fn rfind(&self, test: impl Fn(&T) -> bool) -> Option<(u64, &T)> {
         let at = self.values.iter().rposition(test)?;
         Some((self.first + at as u64, &self.values[at]))
     }
 
     /// Removes all values before this number, but never the newest value.
-    pub fn prune(&mut self, before: u64) {
+    pub(crate) fn prune(&mut self, before: u64) {
         let before = before.min(self.next().saturating_sub(1)).max(self.first);
         self.values.drain(..usize::try_from(before - self.first).expect("no more than there are"));
         self.first = before;

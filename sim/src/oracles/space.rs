@@ -51,7 +51,7 @@ struct Request {
 
 /// The requests that may raise alarms.
 #[derive(Debug, Default)]
-pub struct Space {
+pub(crate) struct Space {
     quota: Option<u64>,
     /// Requests that were not answered yet.
     pending: BTreeMap<(usize, u64), Request>,
@@ -68,12 +68,19 @@ pub struct Space {
 impl Space {
     /// For a cluster with this quota.
     #[must_use]
-    pub fn new(quota: Option<u64>) -> Self {
+    pub(crate) fn new(quota: Option<u64>) -> Self {
         Self { quota, ..Self::default() }
     }
 
     /// A client's call, which may add `cost` bytes, has arrived at `member`. `committed`: the last committed entry.
-    pub fn observe_arrival(&mut self, now: Nanos, call: (usize, u64), member: usize, cost: u64, committed: LogIndex) {
+    pub(crate) fn observe_arrival(
+        &mut self,
+        now: Nanos,
+        call: (usize, u64),
+        member: usize,
+        cost: u64,
+        committed: LogIndex,
+    ) {
         if self.quota.is_some() && cost > 0 {
             let until = LogIndex(u64::MAX);
             let room = self.room.unwrap_or(Room::Ample);
@@ -125,7 +132,13 @@ impl Space {
     }
 
     /// The call is answered by the state after `applied`.
-    pub fn observe_answer<T>(&mut self, now: Nanos, call: (usize, u64), applied: LogIndex, answer: &Result<T, Status>) {
+    pub(crate) fn observe_answer<T>(
+        &mut self,
+        now: Nanos,
+        call: (usize, u64),
+        applied: LogIndex,
+        answer: &Result<T, Status>,
+    ) {
         let Some(request) = self.pending.remove(&call) else { return };
         let is_refused = answer.as_ref().is_err_and(|status| *status == Error::NoSpace.into());
         if !is_refused || request.is_used {
@@ -144,14 +157,14 @@ impl Space {
     }
 
     /// Forgets ended requests that arrived before this time. Returns the first state that the other requests may need.
-    pub fn prune(&mut self, before: Nanos) -> LogIndex {
+    pub(crate) fn prune(&mut self, before: Nanos) -> LogIndex {
         self.ended.retain(|request| request.arrived >= before);
         let since = self.ended.iter().chain(self.pending.values()).map(|request| request.since);
         since.min().unwrap_or(LogIndex(u64::MAX))
     }
 
     /// A member has started, which ends all earlier requests to it. `committed`: the last committed entry.
-    pub fn observe_start(&mut self, member: usize, committed: LogIndex) {
+    pub(crate) fn observe_start(&mut self, member: usize, committed: LogIndex) {
         // A restart ends the calm that a tight cluster requires, even if it falls between two measurements.
         if self.room == Some(Room::Tight) {
             self.observe_room(Room::Other);
@@ -165,7 +178,7 @@ impl Space {
     ///
     /// # Errors
     /// There was space for each request that may have raised it.
-    pub fn check_alarm(&mut self, reference: &Reference, member: usize, id: NodeId, at: LogIndex) -> Verdict {
+    pub(crate) fn check_alarm(&mut self, reference: &Reference, member: usize, id: NodeId, at: LogIndex) -> Verdict {
         let Some(quota) = self.quota else { return Ok(()) };
         let alarm = Alarm { kind: AlarmKind::NoSpace, member: id };
         let may_have_raised = |request: &Request| {

@@ -19,7 +19,7 @@ const ROUNDS: usize = 10;
 
 /// The last rounds of each leader.
 #[derive(Debug)]
-pub struct Starvation {
+pub(crate) struct Starvation {
     /// The minimum length of a round. It allows for work that a leader retries after a few heartbeats.
     round_min: Nanos,
     members: BTreeMap<usize, Rounds>,
@@ -44,12 +44,12 @@ impl Rounds {
 impl Starvation {
     /// For members with this heartbeat interval.
     #[must_use]
-    pub fn new(heartbeat: Nanos) -> Self {
+    pub(crate) fn new(heartbeat: Nanos) -> Self {
         Self { round_min: 2 * heartbeat, members: BTreeMap::new() }
     }
 
     /// The member on this machine has started.
-    pub fn observe_start(&mut self, member: usize) {
+    pub(crate) fn observe_start(&mut self, member: usize) {
         self.members.remove(&member);
     }
 
@@ -84,7 +84,7 @@ impl Starvation {
     ///
     /// # Errors
     /// The request timed out, although it arrived more than `ROUNDS` rounds ago.
-    pub fn check_failure(&self, member: usize, id: RequestId, error: &Error) -> Verdict {
+    pub(crate) fn check_failure(&self, member: usize, id: RequestId, error: &Error) -> Verdict {
         let is_timeout = matches!(error, Error::Timeout | Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost);
         match self.members.get(&member).and_then(Rounds::long_ago) {
             Some((since, before)) if is_timeout && id <= before => {

@@ -18,16 +18,16 @@ const IGNORED_MAX: u32 = 2;
 
 /// For a member's machine and a peer: the member's term, and how many messages of that peer have had no effect in it.
 #[derive(Debug, Default)]
-pub struct Terms(BTreeMap<(usize, NodeId), (Term, u32)>);
+pub(crate) struct Terms(BTreeMap<(usize, NodeId), (Term, u32)>);
 
 impl Terms {
     /// The member on this machine has started: what it had received is lost.
-    pub fn observe_start(&mut self, member: usize) {
+    pub(crate) fn observe_start(&mut self, member: usize) {
         self.0.retain(|(other, _), _| *other != member);
     }
 
     /// Records that the member on this machine has notified `to` of a later term.
-    pub fn observe_stale_sent(&mut self, member: usize, to: NodeId) {
+    pub(crate) fn observe_stale_sent(&mut self, member: usize, to: NodeId) {
         self.0.remove(&(member, to));
     }
 
@@ -35,7 +35,7 @@ impl Terms {
     ///
     /// # Errors
     /// The member has ignored several such messages.
-    pub fn check_message(&mut self, member: usize, status: &Status, from: NodeId, message: &Message) -> Verdict {
+    pub(crate) fn check_message(&mut self, member: usize, status: &Status, from: NodeId, message: &Message) -> Verdict {
         let needs_effect = match message.body {
             Body::PreVoteReply { granted: false, .. } => message.term > status.term,
             Body::Heartbeat { .. } => message.term < status.term,

@@ -7,13 +7,13 @@ use quorate_core::replica::io::Response;
 
 use super::{Oracle, Verdict};
 use crate::devices::name::Name;
-pub use crate::env::member::TransferAnswer;
+pub(crate) use crate::env::member::TransferAnswer;
 
 /// Checks an answer of the member on machine `member`.
 ///
 /// # Errors
 /// No status of the member justifies the answer.
-pub fn check(member: usize, TransferAnswer { to, answer, statuses }: &TransferAnswer) -> Verdict {
+pub(crate) fn check(member: usize, TransferAnswer { to, answer, statuses }: &TransferAnswer) -> Verdict {
     let justifies = |status: &Status| match answer {
         Ok(Response::Transferred) => status.leader == Some(*to),
         Err(Error::NotLeader) => status.role != Role::Leader,

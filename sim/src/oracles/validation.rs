@@ -9,7 +9,7 @@ use quorate_jepsen::history::Op;
 
 use super::{Oracle, Verdict};
 use crate::plan::wire;
-pub use crate::plan::workload::limits::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX, TXN_OPS_MAX};
+pub(crate) use crate::plan::workload::limits::{REQUEST_BYTES_LIMIT, REQUEST_BYTES_MAX, TXN_OPS_MAX};
 
 /// The longest TTL of a lease, in seconds. (etcd: MaxLeaseTTL)
 const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -19,7 +19,7 @@ const LEASE_TTL_MAX: i64 = 9_000_000_000;
 ///
 /// # Errors
 /// An invalid request was executed, or a request was rejected for a defect that it does not have.
-pub fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
+pub(crate) fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
     let fail = |text: String| Err(Oracle::Validation.violation(text));
     let mut defects = Vec::new();
     match op {

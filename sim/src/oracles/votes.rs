@@ -12,11 +12,11 @@ use super::{Oracle, Verdict};
 
 /// The members that have voted for each candidate in each term.
 #[derive(Debug, Default)]
-pub struct Votes(BTreeMap<(NodeId, Term), BTreeSet<NodeId>>);
+pub(crate) struct Votes(BTreeMap<(NodeId, Term), BTreeSet<NodeId>>);
 
 impl Votes {
     /// `voter` sends its vote of this term to `candidate`.
-    pub fn observe_vote(&mut self, voter: NodeId, candidate: NodeId, term: Term) {
+    pub(crate) fn observe_vote(&mut self, voter: NodeId, candidate: NodeId, term: Term) {
         self.0.entry((candidate, term)).or_default().insert(voter);
     }
 
@@ -24,7 +24,7 @@ impl Votes {
     ///
     /// # Errors
     /// Too few of the voters, or of the outgoing ones, have voted for it.
-    pub fn check_election(&mut self, id: NodeId, status: &Status) -> Verdict {
+    pub(crate) fn check_election(&mut self, id: NodeId, status: &Status) -> Verdict {
         let mut votes = self.0.remove(&(id, status.term)).unwrap_or_default();
         votes.insert(id);
         let sets = [&status.config.voters, &status.config.outgoing];

@@ -23,7 +23,7 @@ use quorate_jepsen::watch::{self, Truth};
 
 use super::{Oracle, Verdict, Violation};
 use crate::plan::wire;
-pub use crate::plan::workload::watcher::WatchChecker;
+pub(crate) use crate::plan::workload::watcher::WatchChecker;
 use crate::plan::workload::watcher::{Notification, Watcher};
 
 /// Compares the notifications that `watcher` got since the last check with the history, and forgets them. Returns their
@@ -31,7 +31,7 @@ use crate::plan::workload::watcher::{Notification, Watcher};
 ///
 /// # Errors
 /// The first difference.
-pub fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u64, Violation> {
+pub(crate) fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u64, Violation> {
     let all = std::mem::take(&mut watcher.notifications);
     for notification in &all {
         let from = if let Notification::Created { from, .. } = notification { Some(*from) } else { None };
@@ -75,7 +75,7 @@ fn check_boundaries(notification: &Notification, announced: &mut Revision) -> Ve
 ///
 /// # Errors
 /// An event is missing.
-pub fn check_complete(watcher: &Watcher, truth: Truth<'_>, last: Revision) -> Verdict {
+pub(crate) fn check_complete(watcher: &Watcher, truth: Truth<'_>, last: Revision) -> Verdict {
     let checker = watcher.checker.watcher.as_ref().filter(|_| !watcher.finished);
     let verdict = checker.map_or(Ok(()), |checker| checker.must_have(truth, last));
     verdict.map_err(|violation| Oracle::Watch.violation(violation.text))

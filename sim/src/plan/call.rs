@@ -18,7 +18,7 @@ use streamed_range::StreamedRange;
 
 /// The reason why a call returned no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CallError {
+pub(crate) enum CallError {
     /// The member returned an error status.
     Status(Status),
     /// The connection was refused, so the member never received the request.
@@ -28,10 +28,10 @@ pub enum CallError {
 }
 
 /// The result of a call.
-pub type Answer = Result<Bytes, CallError>;
+pub(crate) type Answer = Result<Bytes, CallError>;
 
 /// A [`Call`] with an encoded reply.
-pub trait AnyCall {
+pub(crate) trait AnyCall {
     /// See [`Call::advance`].
     ///
     /// # Errors
@@ -75,7 +75,7 @@ pub trait AnyCall {
 }
 
 /// Looks up the caller's identity.
-pub type AuthorLookup<'a> = dyn Fn() -> Result<Author, Error> + 'a;
+pub(crate) type AuthorLookup<'a> = dyn Fn() -> Result<Author, Error> + 'a;
 
 impl<C: Call<Reply: prost::Message> + 'static> AnyCall for C {
     fn advance(

@@ -14,13 +14,13 @@ use crate::plan::workload::background_task::BackgroundTask;
 
 /// The operation that [`super::wire::encode`] encoded as these bytes; `None` if it is no request that `encode` makes.
 #[must_use]
-pub fn operation(rpc: Rpc, bytes: &Bytes) -> Option<Op> {
+pub(crate) fn operation(rpc: Rpc, bytes: &Bytes) -> Option<Op> {
     wire::operation(rpc.path(), bytes)
 }
 
 /// The task that [`BackgroundTask::encode`] encoded as these bytes; `None` if it is no request that `encode` makes.
 #[must_use]
-pub fn background_task(rpc: Rpc, bytes: &Bytes) -> Option<BackgroundTask> {
+pub(crate) fn background_task(rpc: Rpc, bytes: &Bytes) -> Option<BackgroundTask> {
     let password = |text: String| (!text.is_empty()).then_some(text);
     Some(match rpc {
         Rpc::Authenticate => {

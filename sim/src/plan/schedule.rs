@@ -10,8 +10,9 @@ pub(crate) mod aim;
 pub(super) mod fields;
 pub(crate) mod file;
 
-pub use aim::AimedFault;
-pub use file::{FILE_BYTES_MAX, ParseError};
+pub(crate) use aim::AimedFault;
+pub(crate) use file::FILE_BYTES_MAX;
+pub use file::ParseError;
 
 words! {
     /// The way in which a [straggler](Fault::Straggler) is impaired.

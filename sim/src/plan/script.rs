@@ -28,7 +28,7 @@ use crate::plan::{recorded, wire};
 
 /// One action of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientAction {
+pub(crate) struct ClientAction {
     /// The time of the action, rounded to microseconds. The action is delayed if the client's previous call is still in
     /// flight.
     pub at: Nanos,
@@ -40,7 +40,7 @@ pub struct ClientAction {
 
 /// What a client does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ActionKind {
+pub(crate) enum ActionKind {
     /// Sends a request.
     Request {
         /// The member.
@@ -77,7 +77,7 @@ pub enum ActionKind {
 
 /// The authentication token that a client sends with a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TokenChoice {
+pub(crate) enum TokenChoice {
     /// No token.
     None,
     /// The last token that the client got, if it has one.
@@ -89,7 +89,7 @@ pub enum TokenChoice {
 impl TokenChoice {
     /// The choice that makes a client with these `credentials` send `token`.
     #[must_use]
-    pub fn of(token: Option<&Token>, credentials: Option<&Credentials>) -> Self {
+    pub(crate) fn of(token: Option<&Token>, credentials: Option<&Credentials>) -> Self {
         match token {
             None => Self::None,
             Some(token) if credentials.and_then(Credentials::token) == Some(token) => Self::Latest,
@@ -99,7 +99,7 @@ impl TokenChoice {
 
     /// The token to send.
     #[must_use]
-    pub fn token(&self, credentials: Option<&Credentials>) -> Option<Token> {
+    pub(crate) fn token(&self, credentials: Option<&Credentials>) -> Option<Token> {
         match self {
             Self::None => None,
             Self::Latest => credentials.and_then(Credentials::token).cloned(),
@@ -110,7 +110,7 @@ impl TokenChoice {
 
 /// What a request asks for.
 #[derive(Clone, Debug)]
-pub enum RequestKind {
+pub(crate) enum RequestKind {
     /// An operation on keys or leases, or a background task.
     Task(Task),
     /// A keep-alive of a lease.
@@ -171,14 +171,14 @@ const METHODS: [Rpc; 33] = [
 
 /// Whether a line of a schedule file is a client action.
 #[must_use]
-pub fn is_client_action(line: &str) -> bool {
+pub(crate) fn is_client_action(line: &str) -> bool {
     matches!(line.split_whitespace().nth(1), Some("ask" | "watch" | "watch-more" | "cancel-watch" | "progress"))
 }
 
 impl ClientAction {
     /// Returns a readable description of the action.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match &self.kind {
             ActionKind::Request { rpc, bytes, .. } => describe(*rpc, bytes),
             ActionKind::Watch { new, .. } if new.is_empty() => "watches again".into(),
@@ -328,7 +328,7 @@ impl ClientAction {
 
 /// Decodes a request; `None` if it is not one that clients send.
 #[must_use]
-pub fn decode_request(rpc: Rpc, bytes: &Bytes) -> Option<RequestKind> {
+pub(crate) fn decode_request(rpc: Rpc, bytes: &Bytes) -> Option<RequestKind> {
     Some(match rpc {
         Rpc::LeaseKeepAlive => {
             RequestKind::KeepAlive(LeaseId(pb::LeaseKeepAliveRequest::decode(bytes.clone()).ok()?.id))
@@ -376,7 +376,7 @@ fn unhex(text: &str) -> Result<Bytes, ParseError> {
 
 /// A request as text, as close as possible to a command line of etcdctl.
 #[must_use]
-pub fn describe(rpc: Rpc, bytes: &Bytes) -> String {
+pub(crate) fn describe(rpc: Rpc, bytes: &Bytes) -> String {
     let op = match decode_request(rpc, bytes) {
         Some(RequestKind::Task(Task::Op(op))) => op,
         Some(RequestKind::Task(Task::Background(task))) => return task.describe(),

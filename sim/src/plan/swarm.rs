@@ -16,7 +16,7 @@ use crate::plan::script::ClientAction;
 use crate::plan::thresholds;
 
 pub(crate) mod archive;
-pub mod budget;
+pub(crate) mod budget;
 mod check;
 mod choices;
 mod describe;
@@ -27,8 +27,8 @@ mod migration;
 mod no_fsync;
 mod pace;
 mod parts;
-pub mod policies;
-pub mod proxy;
+pub(crate) mod policies;
+pub(crate) mod proxy;
 mod reader;
 pub(super) mod settings;
 pub(crate) mod small_disks;
@@ -39,7 +39,7 @@ mod writer;
 
 use archive::ArchiveSetup;
 use budget::BudgetSetup;
-pub use choices::Choices;
+pub(crate) use choices::Choices;
 pub(crate) use draw::pick;
 use draw::ppm;
 use faults::draw_schedule;
@@ -51,7 +51,7 @@ use small_disks::SmallDisks;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 #[allow(missing_docs)]
-pub enum Stream {
+pub(crate) enum Stream {
     Setup = 1,
     Schedule,
     Network,
@@ -82,7 +82,7 @@ pub enum Stream {
 
 /// The stream of `seed` for a purpose and the number of a member, link or client.
 #[must_use]
-pub fn stream(seed: u64, purpose: Stream, number: usize) -> Rng {
+pub(crate) fn stream(seed: u64, purpose: Stream, number: usize) -> Rng {
     Rng::new(seed).split(purpose as u64).split(number as u64 + 1)
 }
 
@@ -103,7 +103,7 @@ const DURATION_MAX: Nanos = 86_400 * SECOND;
 /// The classes of faults that a run has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub struct Classes {
+pub(crate) struct Classes {
     pub kill: bool,
     pub power: bool,
     pub wipe: bool,
@@ -134,7 +134,7 @@ pub struct Classes {
 
 /// Settings of the members that decide how often rare paths are taken. (FoundationDB: knobs)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Knobs {
+pub(crate) struct Knobs {
     /// Heartbeat interval.
     pub heartbeat: Nanos,
     /// Election timeout.
@@ -179,7 +179,7 @@ impl Knobs {
     /// Bytes of log entries kept for lagging followers. That is about as much as [`Knobs::catchup_entries`], so logs are
     /// also cut above snapshots that are being sent.
     #[must_use]
-    pub fn catchup_bytes(&self) -> u64 {
+    pub(crate) fn catchup_bytes(&self) -> u64 {
         self.catchup_entries << 10
     }
 
@@ -192,7 +192,7 @@ impl Knobs {
 
 /// How the membership changes in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Churn {
+pub(crate) struct Churn {
     /// The number of administrators.
     pub admins: usize,
     /// The number of machines for members, including those of the initial ones.
@@ -207,7 +207,7 @@ pub struct Churn {
 
 /// Clients that contend for a lock or for leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Contest {
+pub(crate) struct Contest {
     /// The number of these clients.
     pub contenders: usize,
     /// They elect a leader, and observers follow the election; otherwise they contend for a lock.
@@ -218,7 +218,7 @@ pub struct Contest {
 
 /// Clients that use the store like the control plane of Kubernetes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ControlPlane {
+pub(crate) struct ControlPlane {
     /// The number of controllers, each with a cache of all objects.
     pub controllers: usize,
     /// The maximum number of objects.
@@ -233,7 +233,7 @@ pub struct ControlPlane {
 
 /// The mix of operations that clients carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mix {
+pub(crate) struct Mix {
     /// The weight of puts among operations on keys.
     pub puts: u64,
     /// The weight of ranges.
@@ -250,7 +250,7 @@ pub struct Mix {
 
 /// The latencies of a member's operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Latencies {
+pub(crate) struct Latencies {
     /// From the arrival of an input to the turn of the driver that takes it.
     pub turn: Nanos,
     /// A sync of the log.
@@ -265,7 +265,7 @@ pub struct Latencies {
 
 /// The kind of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// A run without any of the properties below.
     Ordinary,
     /// The run begins with etcd members.
@@ -276,7 +276,7 @@ pub enum Mode {
 
 /// All inputs of a run that are chosen before it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setup {
+pub(crate) struct Setup {
     /// The seed of all random streams.
     pub seed: u64,
     /// The kind of the run.
@@ -362,7 +362,7 @@ impl Setup {
     /// Draws the steady run of `seed`, which has the full load for `duration`, or else for a minute. See also
     /// [`Setup::generate`].
     #[must_use]
-    pub fn draw(seed: u64, duration: Option<Nanos>) -> Self {
+    pub(crate) fn draw(seed: u64, duration: Option<Nanos>) -> Self {
         Self::draw_steady(seed, Choices { duration, ..Choices::default() }).completed()
     }
 
@@ -492,31 +492,31 @@ impl Setup {
 
     /// The number of machines for members: those of the initial members, and others for members that join.
     #[must_use]
-    pub fn machines(&self) -> usize {
+    pub(crate) fn machines(&self) -> usize {
         self.churn.map_or(self.members, |churn| churn.machines)
     }
 
     /// The number of administrators.
     #[must_use]
-    pub fn admins(&self) -> usize {
+    pub(crate) fn admins(&self) -> usize {
         self.churn.map_or(0, |churn| churn.admins)
     }
 
     /// The number of contenders.
     #[must_use]
-    pub fn contenders(&self) -> usize {
+    pub(crate) fn contenders(&self) -> usize {
         self.contest.map_or(0, |contest| contest.contenders)
     }
 
     /// The number of controllers.
     #[must_use]
-    pub fn controllers(&self) -> usize {
+    pub(crate) fn controllers(&self) -> usize {
         self.control_plane.map_or(0, |plane| plane.controllers)
     }
 
     /// The stream for a purpose and the number of a member, link or client.
     #[must_use]
-    pub fn stream(&self, purpose: Stream, number: usize) -> Rng {
+    pub(crate) fn stream(&self, purpose: Stream, number: usize) -> Rng {
         let rng = stream(self.seed, purpose, number);
         match purpose {
             Stream::Network | Stream::Disk | Stream::Backend | Stream::Process | Stream::Member

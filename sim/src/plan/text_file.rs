@@ -6,7 +6,7 @@ use std::io::{self, Read};
 ///
 /// # Errors
 /// It cannot be read, is not UTF-8, or has more than `bytes_max` bytes.
-pub fn read(file: impl Read, bytes_max: u64) -> io::Result<String> {
+pub(crate) fn read(file: impl Read, bytes_max: u64) -> io::Result<String> {
     let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
     let mut bytes = Vec::new();
     file.take(bytes_max + 1).read_to_end(&mut bytes)?;

@@ -10,11 +10,11 @@ use quorate_jepsen::wire;
 use quorate_member::rpc::Rpc;
 use quorate_member::status::Status;
 
-pub use quorate_jepsen::wire::{decode, key_range, key_value, keys_of, message};
+pub(crate) use quorate_jepsen::wire::{decode, key_range, key_value, keys_of, message};
 
 /// The method and the encoded request for `op`.
 #[must_use]
-pub fn encode(op: &Op) -> (Rpc, Bytes) {
+pub(crate) fn encode(op: &Op) -> (Rpc, Bytes) {
     let rpc = match op {
         Op::Put(_) => Rpc::Put,
         Op::DeleteRange(_) => Rpc::DeleteRange,
@@ -29,13 +29,13 @@ pub fn encode(op: &Op) -> (Rpc, Bytes) {
 
 /// The method and the encoded request for a compaction that is answered once the rows are gone.
 #[must_use]
-pub fn physical_compaction(revision: Revision) -> (Rpc, Bytes) {
+pub(crate) fn physical_compaction(revision: Revision) -> (Rpc, Bytes) {
     (Rpc::Compact, pb::CompactionRequest { revision: revision.0, physical: true }.encode_to_vec().into())
 }
 
 /// Returns the error that a status represents. Like etcd's clients, this matches on the message text.
 #[must_use]
-pub fn error(status: &Status) -> Option<Error> {
+pub(crate) fn error(status: &Status) -> Option<Error> {
     wire::error(&status.message)
 }
 

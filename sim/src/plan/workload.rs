@@ -16,34 +16,34 @@ use crate::devices::reseed::reseeded;
 use crate::plan::draw::below;
 use crate::plan::swarm::{self, Mix};
 
-pub mod background_task;
-pub mod cache;
-pub mod caller;
-pub mod client;
-pub mod compactor;
-pub mod contender;
-pub mod controller;
-pub mod corrupt_alarm;
-pub mod credentials;
-pub mod extremes;
+pub(crate) mod background_task;
+pub(crate) mod cache;
+pub(crate) mod caller;
+pub(crate) mod client;
+pub(crate) mod compactor;
+pub(crate) mod contender;
+pub(crate) mod controller;
+pub(crate) mod corrupt_alarm;
+pub(crate) mod credentials;
+pub(crate) mod extremes;
 pub(crate) mod limits;
-pub mod members;
-pub mod observer;
-pub mod operator;
+pub(crate) mod members;
+pub(crate) mod observer;
+pub(crate) mod operator;
 pub(crate) mod v2;
-pub mod watch_connection;
+pub(crate) mod watch_connection;
 mod watch_ids;
-pub mod watcher;
+pub(crate) mod watcher;
 
 /// The token of an auth session, which clients send with their requests.
-pub type Token = std::sync::Arc<str>;
+pub(crate) type Token = std::sync::Arc<str>;
 
 /// The longest TTL that clients ask for.
-pub const TTL_MAX: Ttl = Ttl(20);
+pub(crate) const TTL_MAX: Ttl = Ttl(20);
 
 /// A client's knowledge of the store, which its requests may refer to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub(crate) struct Known {
     /// The highest revision seen.
     pub revision: Revision,
     /// The highest compaction asked for.
@@ -54,7 +54,7 @@ pub struct Known {
 
 /// Draws operations.
 #[derive(Clone, Debug)]
-pub struct Generator {
+pub(crate) struct Generator {
     rng: Rng,
     keys: u64,
     mix: Mix,
@@ -67,24 +67,24 @@ pub struct Generator {
 impl Generator {
     /// Operations of `client` over `keys` keys.
     #[must_use]
-    pub fn new(rng: Rng, client: usize, keys: u64, mix: Mix) -> Self {
+    pub(crate) fn new(rng: Rng, client: usize, keys: u64, mix: Mix) -> Self {
         Self { rng, keys, mix, client, written: 0, last_put: ("k000".into(), Blob::EMPTY) }
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
     }
 
     /// Whether this client sends only linearizable reads. Such clients are needed to detect stale reads, because a
     /// client that also writes soon blocks on a write when its member is partitioned.
     #[must_use]
-    pub fn only_reads(&self) -> bool {
+    pub(crate) fn only_reads(&self) -> bool {
         self.client % 4 == 1
     }
 
     /// The next operation on keys.
-    pub fn operation(&mut self, known: Known) -> Op {
+    pub(crate) fn operation(&mut self, known: Known) -> Op {
         if self.only_reads() {
             let mut range = self.range(known);
             (range.serializable, range.revision) = (false, None);
@@ -107,14 +107,14 @@ impl Generator {
     }
 
     /// Draws what a client's next step does with its lease: a number below 18, or 99 if the step is not about leases.
-    pub fn lease_choice(&mut self) -> u64 {
+    pub(crate) fn lease_choice(&mut self) -> u64 {
         let number = self.rng.below(100);
         if self.only_reads() || number >= self.mix.leases { 99 } else { number % 18 }
     }
 
     /// Draws one of the shared keys. Every third key extends the previous key with bytes that are edge cases for
     /// encodings and prefix comparisons.
-    pub fn key(&mut self) -> Blob {
+    pub(crate) fn key(&mut self) -> Blob {
         const SUFFIXES: [&[u8]; 5] = [b"\0", b"\xff", b"\0\xff\0", b"/a/key/that/is/longer/than/the/others", b"\x01"];
         let key = self.rng.below(self.keys);
         if key % 3 < 2 {
@@ -125,7 +125,7 @@ impl Generator {
     }
 
     /// Some of the shared keys.
-    pub fn keys(&mut self) -> KeyRange {
+    pub(crate) fn keys(&mut self) -> KeyRange {
         match self.rng.below(10) {
             0..6 => KeyRange::Key(self.key()),
             6..9 => {
@@ -342,27 +342,27 @@ impl Generator {
     }
 
     /// A TTL to ask for.
-    pub fn ttl(&mut self) -> Ttl {
+    pub(crate) fn ttl(&mut self) -> Ttl {
         Ttl([1, 2, 3, 5, 10][below(&mut self.rng, 5)])
     }
 
     /// A TTL much longer than the shortest interval of lease checkpoints.
-    pub fn long_ttl(&mut self) -> Ttl {
+    pub(crate) fn long_ttl(&mut self) -> Ttl {
         Ttl([6, 12, TTL_MAX.0][below(&mut self.rng, 3)])
     }
 
     /// The random stream.
-    pub fn rng(&mut self) -> &mut Rng {
+    pub(crate) fn rng(&mut self) -> &mut Rng {
         &mut self.rng
     }
 
     /// True with this probability.
-    pub fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
+    pub(crate) fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
         self.rng.chance(numerator, denominator)
     }
 
     /// A number below `bound`.
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.rng.below(bound)
     }
 }

@@ -6,8 +6,8 @@ use crate::cli::shard::Shard;
 
 /// The most suspicions or further failures that a summary lists. The JSON file has all of them.
 const FINDINGS_MAX: usize = 20;
-/// The most situations that the text lists. The Markdown page has all of them.
-const SITUATIONS_MAX: usize = 5;
+/// The most situations or marks that the text lists. The Markdown page has all of them.
+const UNREACHED_MAX: usize = 5;
 /// The most lines of a violation's description. The report has the rest.
 const DESCRIPTION_LINES_MAX: usize = 5;
 /// A longer line keeps this many characters at each end, because a description often ends with its conclusion.
@@ -31,7 +31,7 @@ impl Summary<'_> {
             _ => format!("{label}:\n{}", indent(lines, "  ")),
         };
         let files = format!("files: {} has {}\n", self.directory.root.display(), self.directory.names().join(", "));
-        let mut parts = Vec::from_iter(self.search(SITUATIONS_MAX).iter().map(print));
+        let mut parts = Vec::from_iter(self.search(UNREACHED_MAX).iter().map(print));
         let word = if self.results.passed { "PASSED" } else { "FAILED" };
         parts.extend([files, format!("{word}: {}\n", self.headline())]);
         parts.extend(self.failure().iter().map(print));
@@ -64,12 +64,14 @@ impl Summary<'_> {
     }
 
     /// Describes the search as a whole.
-    fn search(&self, situations_max: usize) -> Vec<Section> {
+    fn search(&self, unreached_max: usize) -> Vec<Section> {
         let results @ Results { shard, coverage, .. } = self.results;
         let failures = Vec::from_iter(results.failures().into_iter().map(|(_, failure)| failure));
-        let situations = coverage.unreached(|tally| &tally.situations);
-        let mut never = Vec::from_iter(situations.iter().take(situations_max).cloned());
-        never.extend((situations.len() > never.len()).then(|| format!("and {} more", situations.len() - never.len())));
+        let at_most = |mut names: Vec<String>| {
+            let rest = names.split_off(unreached_max.min(names.len())).len();
+            names.extend((rest > 0).then(|| format!("and {rest} more")));
+            names
+        };
         let undecided = results.seeds.iter().filter(|it| it.undecided).map(|it| it.seed.to_string());
         let shard = (*shard != Shard::WHOLE).then(|| format!("{shard}; `search --merge` checks all shards together"));
         // A failed seed has the headline, but must not hide that the search was also incomplete.
@@ -78,8 +80,8 @@ impl Summary<'_> {
             ("commit", vec![results.commit.clone()]),
             ("shard", Vec::from_iter(shard)),
             ("ran", self.work()),
-            ("situations that never occurred", never),
-            ("coverage marks that were never reached", on_one_line(coverage.unreached(|tally| &tally.marks))),
+            ("situations that never occurred", at_most(coverage.unreached(|tally| &tally.situations))),
+            ("coverage marks that were never reached", on_one_line(at_most(coverage.unreached(|tally| &tally.marks)))),
             ("seeds whose history the checker gave up on", on_one_line(undecided.collect())),
             ("repeat", results.repeat.clone()),
             ("remaining seeds", results.remaining.clone()),

@@ -123,7 +123,7 @@ impl fmt::Display for Step {
 
 /// The steps that prepare a state, the steps from which the search deviates, and the deviations so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scenario {
+pub(crate) struct Scenario {
     /// The name that selects it.
     pub name: String,
     /// The number of initial members.
@@ -136,7 +136,7 @@ pub struct Scenario {
 impl Scenario {
     /// Returns the scenarios that CI explores.
     #[must_use]
-    pub fn prepared() -> Vec<Self> {
+    pub(crate) fn prepared() -> Vec<Self> {
         Self::parse(include_str!("scenarios.txt")).expect("the prepared scenarios are valid")
     }
 
@@ -144,7 +144,7 @@ impl Scenario {
     ///
     /// # Errors
     /// Names the first invalid line.
-    pub fn parse(text: &str) -> Result<Vec<Self>, String> {
+    pub(crate) fn parse(text: &str) -> Result<Vec<Self>, String> {
         let mut all = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
             Self::add_line(&mut all, line)

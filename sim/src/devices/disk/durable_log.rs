@@ -32,7 +32,7 @@ struct Entries {
 
 /// The entries of one log. Clones show the same log, also after another one has replaced it on the disk.
 #[derive(Clone, Debug, Default)]
-pub struct DurableLog(Rc<RefCell<Entries>>);
+pub(crate) struct DurableLog(Rc<RefCell<Entries>>);
 
 impl DurableLog {
     /// Returns an independent log with the same entries.
@@ -42,31 +42,31 @@ impl DurableLog {
 
     /// It starts after this index.
     #[must_use]
-    pub fn start(&self) -> LogIndex {
+    pub(crate) fn start(&self) -> LogIndex {
         self.0.borrow().start
     }
 
     /// The configuration at a start other than 0.
     #[must_use]
-    pub fn start_config(&self) -> Configuration {
+    pub(crate) fn start_config(&self) -> Configuration {
         self.0.borrow().start_config.clone()
     }
 
     /// The last index.
     #[must_use]
-    pub fn last(&self) -> LogIndex {
+    pub(crate) fn last(&self) -> LogIndex {
         self.0.borrow().last()
     }
 
     /// The applied state that it continues; `None` if that is the first one of its incarnation.
     #[must_use]
-    pub fn generation(&self) -> Option<Generation> {
+    pub(crate) fn generation(&self) -> Option<Generation> {
         self.0.borrow().generation
     }
 
     /// Whether the entry at `index` is there, or in the applied state. `term`: its term, if that is known.
     #[must_use]
-    pub fn holds(&self, index: LogIndex, term: Option<Term>) -> bool {
+    pub(crate) fn holds(&self, index: LogIndex, term: Option<Term>) -> bool {
         let entries = self.0.borrow();
         let Some(place) = index.0.checked_sub(entries.start.0 + 1) else { return true };
         let held = usize::try_from(place).ok().and_then(|place| entries.terms.get(place));

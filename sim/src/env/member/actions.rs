@@ -14,7 +14,7 @@ use crate::devices::backend::SimSnapshot;
 use crate::plan::workload::Token;
 
 /// Work that consensus has passed to the applier.
-pub enum Committed {
+pub(crate) enum Committed {
     /// Committed entries, and the member's term when they are handed over.
     Entries(Term, Vec<quorate_core::entry::Entry>),
     /// A snapshot up to this index replaces the applied state.
@@ -23,7 +23,7 @@ pub enum Committed {
 
 /// The outputs of a member's process, which the simulation performs.
 #[derive(Default)]
-pub struct Actions {
+pub(crate) struct Actions {
     /// Frames to send.
     pub frames: Vec<driver::Frame>,
     /// Calls that continue in tasks of their own.
@@ -70,7 +70,7 @@ pub struct Actions {
 
 /// A member's answer to a request to transfer leadership.
 #[derive(Clone, Debug)]
-pub struct TransferAnswer {
+pub(crate) struct TransferAnswer {
     /// The member that was to lead.
     pub to: NodeId,
     /// The answer.

@@ -173,7 +173,7 @@ impl Process {
 
     /// Gives the process a memory budget. Call this before it serves a client.
     #[must_use]
-    pub fn with_budget(mut self, setup: BudgetSetup) -> Self {
+    pub(crate) fn with_budget(mut self, setup: BudgetSetup) -> Self {
         let (limits, flush_bytes) = tiny_limits(setup.bytes);
         let budget = Budget::new(limits);
         let backlogs = Backlogs::new(budget.clone());
@@ -314,7 +314,7 @@ impl Process {
 
     /// Lets clients read their replies, runs the budget's timeouts, and resumes watch streams. Clients that have stopped
     /// reading resume unless `may_stall`. Returns the watch streams that were closed by an eviction.
-    pub fn tick_budget(&mut self, now: Instant, may_stall: bool) -> Vec<Subscription> {
+    pub(crate) fn tick_budget(&mut self, now: Instant, may_stall: bool) -> Vec<Subscription> {
         let Some(budget) = &mut self.budget else { return Vec::new() };
         if now >= budget.last_tick + TICK {
             (budget.ticks, budget.last_tick) = (budget.ticks + 1, now);
@@ -335,7 +335,7 @@ impl Process {
 
     /// Returns how the process has broken the rules of its budget, if it has.
     #[must_use]
-    pub fn budget_violation(&self) -> Option<String> {
+    pub(crate) fn budget_violation(&self) -> Option<String> {
         let budget = self.budget.as_ref()?;
         let charged: u64 = [Lane::Replies, Lane::LargeReplies].map(|lane| budget.budget.usage(lane).bytes).iter().sum();
         if charged > budget.setup.bytes {

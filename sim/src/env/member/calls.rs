@@ -26,7 +26,7 @@ pub(super) struct ActiveCall {
 }
 
 /// A call that continues in its own task.
-pub struct ResumedCall {
+pub(crate) struct ResumedCall {
     id: CallId,
     token: Option<Token>,
     next: Next,
@@ -44,7 +44,7 @@ enum Next {
 
 /// How far a call has come.
 #[allow(clippy::large_enum_variant, reason = "the caller takes the value apart at once")]
-pub enum CallProgress {
+pub(crate) enum CallProgress {
     /// It has ended.
     Answered(Result<Bytes, Status>),
     /// It waits for consensus, or for a physical compaction.
@@ -94,7 +94,7 @@ impl ResumedCall {
 
     /// Whether consensus has confirmed that a read is linearizable.
     #[must_use]
-    pub fn may_read(&self) -> bool {
+    pub(crate) fn may_read(&self) -> bool {
         matches!(self.next, Next::Answer(_, _, Ok(Response::Readable)))
     }
 
@@ -105,7 +105,7 @@ impl ResumedCall {
 
     /// Which call.
     #[must_use]
-    pub fn call(&self) -> CallId {
+    pub(crate) fn call(&self) -> CallId {
         self.id
     }
 }
@@ -134,7 +134,7 @@ impl Process {
     }
 
     /// Resumes a call on the latest published state.
-    pub fn finish(&mut self, now: Instant, resumed: ResumedCall) -> CallProgress {
+    pub(crate) fn finish(&mut self, now: Instant, resumed: ResumedCall) -> CallProgress {
         let ResumedCall { id, token, next } = resumed;
         let (mut call, mut step) = match next {
             Next::Answer(call, _, answer) => {
@@ -191,13 +191,13 @@ impl Process {
 
     /// The last request that was brought to the driver.
     #[must_use]
-    pub fn last_request(&self) -> RequestId {
+    pub(crate) fn last_request(&self) -> RequestId {
         RequestId(self.requests)
     }
 
     /// How many requests the driver has not answered yet.
     #[must_use]
-    pub fn requests_waiting(&self) -> usize {
+    pub(crate) fn requests_waiting(&self) -> usize {
         usize::try_from(self.requests - self.responses).expect("they fit in memory")
     }
 

@@ -17,24 +17,24 @@ use crate::devices::name::Name;
 impl Process {
     /// What the member does with clients.
     #[must_use]
-    pub fn gate(&self) -> Gate {
+    pub(crate) fn gate(&self) -> Gate {
         self.driver.gate()
     }
 
     /// Whether a client can open a stream. A client of a starting or draining member turns to another member.
     #[must_use]
-    pub fn accepts_streams(&self) -> bool {
+    pub(crate) fn accepts_streams(&self) -> bool {
         self.gate().admit(false) == Admission::Serve && !self.gate().turns_clients_away()
     }
 
     /// The process receives SIGTERM.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.driver.stop(handover_timeout(self.settings.election_timeout));
         self.wake();
     }
 
     /// The last client of the stopping process has disconnected.
-    pub fn clients_gone(&mut self) {
+    pub(crate) fn clients_gone(&mut self) {
         self.driver.clients_gone();
         self.wake();
     }
@@ -68,14 +68,14 @@ impl Process {
     }
 
     /// The stream to `to` has been opened again.
-    pub fn stream_opened(&mut self, to: NodeId) {
+    pub(crate) fn stream_opened(&mut self, to: NodeId) {
         self.driver.stream_opened(to);
         self.wake();
     }
 
     /// The name and URLs that the process was started with.
     #[must_use]
-    pub fn own_record(&self) -> &Member {
+    pub(crate) fn own_record(&self) -> &Member {
         self.replica().config().publish.as_ref().expect("every simulated member publishes itself")
     }
 

@@ -45,7 +45,7 @@ impl Process {
 
     /// Whether it reports that the cluster has excluded the incarnation of `other`.
     #[must_use]
-    pub fn excludes(&self, other: &Self) -> bool {
+    pub(crate) fn excludes(&self, other: &Self) -> bool {
         let replica = other.replica();
         let asked =
             if replica.wants_rebuild() { inquiry::own_incarnation(replica.raft()) } else { other.peers.incarnation };
@@ -59,13 +59,13 @@ impl Process {
 
     /// Whether it refuses streams of `id`, because that member was removed from the cluster.
     #[must_use]
-    pub fn refuses(&self, id: NodeId) -> bool {
+    pub(crate) fn refuses(&self, id: NodeId) -> bool {
         self.peers.roster.is_removed(id)
     }
 
     /// Whether it dials `id`.
     #[must_use]
-    pub fn dials(&self, id: NodeId) -> bool {
+    pub(crate) fn dials(&self, id: NodeId) -> bool {
         let Peers { roster, configured, .. } = &self.peers;
         roster.may_dial(id) && (configured.contains(&id) || !roster.urls_of(id).is_empty())
     }

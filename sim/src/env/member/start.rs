@@ -35,7 +35,7 @@ use crate::plan::swarm::{Churn, Knobs};
 
 /// The options with which a member is started.
 #[derive(Clone, Debug)]
-pub struct Start<'a> {
+pub(crate) struct Start<'a> {
     /// The number of its machine.
     pub machine: usize,
     /// The member.
@@ -124,7 +124,12 @@ impl Process {
     ///
     /// # Errors
     /// The disks cannot be used.
-    pub fn start(start: &Start<'_>, disk: &SimDisk, backends: &SimBackends, rng: &mut Rng) -> Result<Self, BootError> {
+    pub(crate) fn start(
+        start: &Start<'_>,
+        disk: &SimDisk,
+        backends: &SimBackends,
+        rng: &mut Rng,
+    ) -> Result<Self, BootError> {
         Self::start_with(start, Flags::default(), (disk, backends), rng, None, |_, _| BrokenRule::default())
     }
 

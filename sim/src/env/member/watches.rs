@@ -68,7 +68,7 @@ impl Outbox {
 
 /// Whether a client may watch a range.
 #[derive(Clone, Debug)]
-pub struct WatchDecision {
+pub(crate) struct WatchDecision {
     /// The client's token.
     pub token: Option<Token>,
     /// The keys, as the client named them.
@@ -81,7 +81,7 @@ pub struct WatchDecision {
 
 /// The events that a member sends on one stream at one time.
 #[derive(Clone, Debug)]
-pub struct WatchDelivery {
+pub(crate) struct WatchDelivery {
     /// The client's token.
     pub token: Option<Token>,
     /// The keys of the events.
@@ -92,7 +92,7 @@ pub struct WatchDelivery {
 
 /// A watch stream that a member has ended, because its client has lost its access.
 #[derive(Clone, Debug)]
-pub struct WatchRevocation {
+pub(crate) struct WatchRevocation {
     /// The stream.
     pub subscription: Subscription,
     /// The client's token, if the member has identified a user by it.
@@ -105,7 +105,7 @@ pub struct WatchRevocation {
 
 impl Process {
     /// A message of a watch stream arrived.
-    pub fn watch(
+    pub(crate) fn watch(
         &mut self,
         now: Instant,
         subscription: Subscription,

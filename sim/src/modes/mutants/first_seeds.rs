@@ -12,12 +12,12 @@ use crate::modes::run::FROM_MAX;
 
 /// The first seeds, by mutant ID. In the text form, each line has an ID and a seed, and `#` starts a comment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FirstSeeds(BTreeMap<&'static str, u64>);
+pub(crate) struct FirstSeeds(BTreeMap<&'static str, u64>);
 
 /// An invalid line in a table of first seeds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {problem}")]
-pub struct FirstSeedsError {
+pub(crate) struct FirstSeedsError {
     line: usize,
     problem: &'static str,
 }
@@ -25,7 +25,7 @@ pub struct FirstSeedsError {
 impl FirstSeeds {
     /// Returns the first seed for `mutant`, if the table lists it.
     #[must_use]
-    pub fn of(&self, mutant: Mutant) -> Option<u64> {
+    pub(crate) fn of(&self, mutant: Mutant) -> Option<u64> {
         self.0.get(mutant.id()).copied()
     }
 }

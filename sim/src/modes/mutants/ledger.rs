@@ -18,7 +18,7 @@ const LEDGER_BYTES_MAX: u64 = 64 << 20;
 
 /// One try to kill a mutant.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Try {
+pub(crate) struct Try {
     /// The ID of the mutant.
     pub mutant: String,
     /// The number of the try, from 0.
@@ -90,7 +90,7 @@ impl FromStr for Line {
 
 /// The tries that this build has made so far, and the file to which new ones are added.
 #[derive(Debug)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// The scheduler of the tries.
     pub(super) scheduler: Scheduler,
     build: u64,
@@ -104,7 +104,7 @@ impl Ledger {
     ///
     /// # Errors
     /// The file cannot be read or written, or is no ledger.
-    pub fn open(scheduler: Scheduler, path: Option<&Path>) -> io::Result<Self> {
+    pub(crate) fn open(scheduler: Scheduler, path: Option<&Path>) -> io::Result<Self> {
         match path {
             Some(path) => {
                 let build = Digest::default().number(this_build()?).text(&scheduler.to_string()).get();

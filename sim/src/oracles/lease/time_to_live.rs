@@ -40,7 +40,7 @@ const DRIFT: u128 = DRIFT_PPM_MAX.unsigned_abs() as u128;
 
 /// The sender of a lease renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Requester {
+pub(crate) enum Requester {
     /// A client.
     Client {
         /// Its number.
@@ -62,7 +62,7 @@ pub enum Requester {
 impl Requester {
     /// The client of this call.
     #[must_use]
-    pub fn of(CallId { client, call }: CallId) -> Self {
+    pub(crate) fn of(CallId { client, call }: CallId) -> Self {
         Self::Client { client, call }
     }
 }
@@ -136,7 +136,7 @@ impl Lifetime {
 
 impl Leases {
     /// The member on this machine has applied this. `term`: the term that it leads, if any.
-    pub fn observe_applied(&mut self, machine: usize, term: Option<Term>, applied: &Applied) {
+    pub(crate) fn observe_applied(&mut self, machine: usize, term: Option<Term>, applied: &Applied) {
         let Some(term) = term else { return };
         for change in &applied.leases {
             let restarted = match change {
@@ -153,7 +153,7 @@ impl Leases {
     }
 
     /// The member on this machine has had a turn.
-    pub fn observe_turn(&mut self, now: Nanos, machine: usize) {
+    pub(crate) fn observe_turn(&mut self, now: Nanos, machine: usize) {
         if self.time_to_live.clock_events.is_empty() {
             return;
         }
@@ -169,7 +169,7 @@ impl Leases {
     }
 
     /// A process starts on this machine. The last process answers no requests any more, but may have renewed leases.
-    pub fn observe_start(&mut self, now: Nanos, machine: usize) {
+    pub(crate) fn observe_start(&mut self, now: Nanos, machine: usize) {
         self.time_to_live.clock_events.retain(|(of, _)| *of != machine);
         self.time_to_live.terms.remove(&machine);
         self.in_time.queued.retain(|(of, ..)| *of != machine);
@@ -185,13 +185,13 @@ impl Leases {
     }
 
     /// The member on this machine is requested to renew the lease. That may take effect at any time until it replies.
-    pub fn observe_renewal(&mut self, machine: usize, requester: Requester, id: LeaseId) {
+    pub(crate) fn observe_renewal(&mut self, machine: usize, requester: Requester, id: LeaseId) {
         let (_, times) = self.time_to_live.renewals.entry((machine, requester)).or_insert((id, 0));
         *times += 1;
     }
 
     /// The member on this machine replies to the renewal.
-    pub fn observe_renewal_reply(&mut self, now: Nanos, machine: usize, requester: &Requester) {
+    pub(crate) fn observe_renewal_reply(&mut self, now: Nanos, machine: usize, requester: &Requester) {
         self.in_time.queued.retain(|(of, by, _)| (*of, by) != (machine, requester));
         self.in_time.taken.remove(&(machine, *requester));
         let Some((id, times)) = self.time_to_live.renewals.get_mut(&(machine, *requester)) else { return };
@@ -203,13 +203,13 @@ impl Leases {
     }
 
     /// A client sends a `LeaseTimeToLive` request. `seen` is the newest revision that any client has seen.
-    pub fn observe_time_to_live_request(&mut self, call: CallId, id: LeaseId, sent: Nanos, seen: Revision) {
+    pub(crate) fn observe_time_to_live_request(&mut self, call: CallId, id: LeaseId, sent: Nanos, seen: Revision) {
         let until = self.lifetimes.get(&id).map_or(0, |lifetime| lifetime.until);
         self.time_to_live.requests.insert((call.client, call.call), Request { id, sent, until, seen });
     }
 
     /// The request has failed, or the client gave up.
-    pub fn drop_time_to_live_request(&mut self, call: CallId) {
+    pub(crate) fn drop_time_to_live_request(&mut self, call: CallId) {
         self.time_to_live.requests.remove(&(call.client, call.call));
     }
 
@@ -220,7 +220,7 @@ impl Leases {
     ///
     /// # Panics
     /// If there was no such request.
-    pub fn check_time_to_live_reply(
+    pub(crate) fn check_time_to_live_reply(
         &mut self,
         call: CallId,
         now: Nanos,
@@ -306,7 +306,7 @@ impl Leases {
     ///
     /// # Errors
     /// The first difference.
-    pub fn check_attached_keys(&mut self, kv: &Kv) -> Result<u64, Violation> {
+    pub(crate) fn check_attached_keys(&mut self, kv: &Kv) -> Result<u64, Violation> {
         let all = std::mem::take(&mut self.time_to_live.keys);
         let everything = KeyRange::From(Blob::copy(&[0]));
         for (id, revision, said) in &all {
@@ -326,7 +326,7 @@ impl Leases {
     }
 
     /// The oldest revisions that the responses to unanswered requests may have.
-    pub fn awaited_revisions(&self) -> impl Iterator<Item = Revision> {
+    pub(crate) fn awaited_revisions(&self) -> impl Iterator<Item = Revision> {
         self.time_to_live.requests.values().map(|request| request.seen)
     }
 }

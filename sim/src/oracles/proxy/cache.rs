@@ -23,7 +23,7 @@ const AGE_MAX: Nanos = 10 * SECOND;
 ///
 /// With ordering, no read shows an older revision than a reply that the proxy gave before the read began.
 #[derive(Debug)]
-pub struct CacheChecker {
+pub(crate) struct CacheChecker {
     is_ordered: bool,
     /// Recent replies of members, oldest first.
     reads: VecDeque<MemberRead>,
@@ -82,7 +82,7 @@ fn executed(txn: pb::TxnRequest, reply: pb::TxnResponse, writes: &mut Vec<Write>
 impl CacheChecker {
     /// A checker for a proxy that has just started. `is_ordered`: serializable reads must never go back.
     #[must_use]
-    pub fn new(is_ordered: bool) -> Self {
+    pub(crate) fn new(is_ordered: bool) -> Self {
         let (reads, writes, revisions) = Default::default();
         Self { is_ordered, reads, writes, permissions_changed_at: 0, revisions }
     }
@@ -137,7 +137,7 @@ impl CacheChecker {
     ///
     /// # Errors
     /// The reply breaks the ordering.
-    pub fn check_read(
+    pub(crate) fn check_read(
         &mut self,
         (asked_at, now): (Nanos, Nanos),
         token: Option<Token>,
@@ -153,7 +153,7 @@ impl CacheChecker {
 
     /// The token and serializable request of the read that is `back` places before the latest, counting cyclically.
     #[must_use]
-    pub fn recent_read(&self, back: usize) -> Option<(Option<Token>, pb::RangeRequest)> {
+    pub(crate) fn recent_read(&self, back: usize) -> Option<(Option<Token>, pb::RangeRequest)> {
         let read = self.reads.iter().nth_back(back.checked_rem(self.reads.len())?)?;
         Some((read.token.clone(), read.request.clone()))
     }
@@ -171,7 +171,7 @@ impl CacheChecker {
     ///
     /// # Errors
     /// The cache must not serve that reply.
-    pub fn check_hit(
+    pub(crate) fn check_hit(
         &self,
         now: Nanos,
         token: Option<&Token>,

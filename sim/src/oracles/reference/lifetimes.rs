@@ -16,7 +16,7 @@ use crate::oracles::{Oracle, Verdict};
 
 /// The leases that the log has granted and not ended.
 #[derive(Debug, Default)]
-pub struct Lifetimes(BTreeMap<LeaseId, Lifetime>);
+pub(crate) struct Lifetimes(BTreeMap<LeaseId, Lifetime>);
 
 #[derive(Clone, Copy, Debug)]
 struct Lifetime {
@@ -74,7 +74,7 @@ impl Lifetimes {
     ///
     /// # Errors
     /// The lease still has a checkpoint from before.
-    pub fn check_renewal(&self, id: LeaseId, sent: Nanos) -> Verdict {
+    pub(crate) fn check_renewal(&self, id: LeaseId, sent: Nanos) -> Verdict {
         let checkpointed = self.0.get(&id).and_then(|lifetime| lifetime.checkpointed);
         let Some(since) = checkpointed.filter(|since| *since < sent) else { return Ok(()) };
         Err(Oracle::Lease

@@ -38,7 +38,7 @@ impl Reference {
     ///
     /// # Errors
     /// They are not those of the state after `at`. Nothing is compared unless that is the last committed entry.
-    pub fn check_rows(&self, member: usize, at: LogIndex, logical_bytes: u64, rows: &dyn Rows) -> Verdict {
+    pub(crate) fn check_rows(&self, member: usize, at: LogIndex, logical_bytes: u64, rows: &dyn Rows) -> Verdict {
         if at != self.last_committed() {
             return Ok(());
         }

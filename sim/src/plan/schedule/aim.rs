@@ -56,7 +56,7 @@ impl FromStr for Target {
 
 /// One fault line of a schedule file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AimedFault {
+pub(crate) struct AimedFault {
     pub(crate) at: Nanos,
     /// The line without its time.
     pub(super) text: String,

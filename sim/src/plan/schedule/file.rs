@@ -12,7 +12,7 @@ use crate::plan::planned::FAULTS;
 use crate::plan::script::{self, ActionKind, ClientAction};
 
 /// Maximum size of a schedule file. The script of a simulated minute takes a few megabytes.
-pub const FILE_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of lines. Even an empty line takes memory while the file is parsed.
 const LINES_MAX: usize = 1_000_000;
 /// Maximum length of a line: several times the largest request, which is written in hex.

@@ -22,7 +22,7 @@ pub(crate) const AMPLE_BYTES: usize = 1 << 20;
 
 /// The settings of each member's archiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ArchiveSetup {
+pub(crate) struct ArchiveSetup {
     pub(crate) config: Config,
     pub(crate) backlog_bytes: usize,
     /// The public key in the members' flags. The simulator only notes for which keys each object is sent.

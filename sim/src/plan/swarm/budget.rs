@@ -5,7 +5,7 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 
 /// The settings of a tiny memory budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BudgetSetup {
+pub(crate) struct BudgetSetup {
     /// The size of each member's budget.
     pub bytes: u64,
     /// The mean time that a client takes to read a reply.

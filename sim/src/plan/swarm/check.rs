@@ -19,7 +19,7 @@ impl Setup {
     /// # Errors
     /// The first fault or client action that names a member or client that does not exist, or that would have no
     /// effect.
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         for scheduled in &self.schedule {
             self.check_fault(*scheduled).map_err(|error| format!("{scheduled}: {error}"))?;
         }

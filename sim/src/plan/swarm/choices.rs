@@ -8,7 +8,7 @@ use crate::devices::time::Nanos;
 
 /// Overrides for [`Setup::generate`](super::Setup::generate). The seed decides every value that is `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Choices {
+pub(crate) struct Choices {
     /// The length of the fault phase. A run with a chosen duration has the full load.
     pub duration: Option<Nanos>,
     /// The number of initial members, from 1 to 7.
@@ -26,13 +26,13 @@ pub struct Choices {
 impl Choices {
     /// Returns these choices.
     #[must_use]
-    pub fn new(duration: Option<Nanos>, members: Option<usize>, faults: Option<Classes>) -> Self {
+    pub(crate) fn new(duration: Option<Nanos>, members: Option<usize>, faults: Option<Classes>) -> Self {
         Self { duration, members, faults, ..Self::default() }
     }
 
     /// Returns the choice of a migration.
     #[must_use]
-    pub fn migration() -> Self {
+    pub(crate) fn migration() -> Self {
         Self { is_migration: true, ..Self::default() }
     }
 }
@@ -56,7 +56,7 @@ impl Classes {
 
     /// Returns all classes.
     #[must_use]
-    pub fn all() -> Self {
+    pub(crate) fn all() -> Self {
         let mut all = Self::default();
         all.switches().into_iter().for_each(|(_, is_on)| *is_on = true);
         all

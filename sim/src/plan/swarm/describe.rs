@@ -9,7 +9,7 @@ use crate::devices::time::Nanos;
 impl Setup {
     /// Returns the settings as comment lines of a schedule file.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let Self { seed, members, clients, keys, .. } = self;
         let late_start = self.late_start.map(|delay| {
             let data = if self.has_former_data { ", with the data of a former cluster" } else { "" };

@@ -19,7 +19,7 @@ const PAUSE: Nanos = 300 * MILLI;
 impl Setup {
     /// Draws the migration of `seed`. It has the workloads of [`Setup::draw`], except for a quota and v2 clients.
     #[must_use]
-    pub fn draw_migration(seed: u64) -> Self {
+    pub(crate) fn draw_migration(seed: u64) -> Self {
         let mut setup = Self { mode: Mode::Migration, ..Self::draw_steady(seed, Choices::default()) };
         let (plan, rng) = (Plan::draw(seed), &mut stream(seed, Stream::Setup, STREAM));
         let (machines, learners_max) = (plan.programs.len(), plan.learners_max);
@@ -57,7 +57,7 @@ impl Setup {
 
     /// Returns whether this run migrates from etcd.
     #[must_use]
-    pub fn is_migration(&self) -> bool {
+    pub(crate) fn is_migration(&self) -> bool {
         self.mode == Mode::Migration
     }
 

@@ -10,7 +10,7 @@ use crate::devices::time::MICRO;
 impl Classes {
     /// Returns those of these classes that a run without syncs supports.
     #[must_use]
-    pub fn without_fsync(self) -> Self {
+    pub(crate) fn without_fsync(self) -> Self {
         let Self { kill, power, pause, partition, lossy_links, clock, transfer, .. } = self;
         Self { kill, power, pause, partition, lossy_links, clock, transfer, ..Self::default() }
     }

@@ -22,7 +22,7 @@ const LASTING_DURATION: Nanos = 18 * SECOND;
 impl Setup {
     /// Generates the run that `quorate-sim` performs for `seed`.
     #[must_use]
-    pub fn generate(seed: u64, mut choices: Choices) -> Self {
+    pub(crate) fn generate(seed: u64, mut choices: Choices) -> Self {
         if choices.is_migration {
             return Self::draw_migration(seed);
         }

@@ -16,7 +16,7 @@ pub(super) const RECORDS_BYTES: u64 = 1_000;
 
 /// Settings of the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policies {
+pub(crate) struct Policies {
     /// Clients log in, and an operator keeps changing users and roles.
     pub auth: bool,
     /// How long a session lives without being used.
@@ -74,13 +74,13 @@ impl Policies {
 
     /// Whether users or a quota restrict what clients may do.
     #[must_use]
-    pub fn restricts_clients(&self) -> bool {
+    pub(crate) fn restricts_clients(&self) -> bool {
         self.auth || self.quota_bytes.is_some()
     }
 
     /// Whether the cluster has an operator ([`crate::plan::workload::operator`]).
     #[must_use]
-    pub fn has_operator(&self) -> bool {
+    pub(crate) fn has_operator(&self) -> bool {
         self.auth
             || self.quota_bytes.is_some()
             || self.auto_compaction.is_some()

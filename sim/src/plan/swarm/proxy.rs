@@ -4,7 +4,7 @@ use super::{Setup, Stream, pick, stream};
 
 /// The settings of a simulated proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProxySetup {
+pub(crate) struct ProxySetup {
     /// Bit `n % 64` is set if the client on link `n` uses the proxy.
     pub clients: u64,
     /// Bit `n % 64` is set if the watch streams on link `n` require a leader.

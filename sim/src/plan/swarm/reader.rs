@@ -33,7 +33,7 @@ impl Setup {
     ///
     /// # Errors
     /// Describes the first invalid line, or the values that contradict each other.
-    pub fn from_text(
+    pub(crate) fn from_text(
         chosen: Option<Scheduler>,
         seed: u64,
         choices: Choices,

@@ -20,7 +20,7 @@ const REAL_ROW_BYTES: u64 = 128;
 
 /// The settings of a run whose members have small disks, and monitor them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SmallDisks {
+pub(crate) struct SmallDisks {
     /// The capacity of the smallest disks. The others are two or 16 times as large.
     pub(crate) disk_bytes: u64,
     /// The space that a row takes.

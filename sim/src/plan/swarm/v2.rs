@@ -8,7 +8,7 @@ use super::{Setup, Stream, pick, stream};
 use crate::devices::time::{MILLI, Nanos};
 
 /// The number of the stream that selects these runs. It is one that selects none of the seeds that had been recorded for
-/// other mutants, in `sim/mutants/seeds.txt` and `sim/tests/blindness.rs`.
+/// other mutants, in `sim/mutants/seeds.txt` and `sim/src/tests/blindness.rs`.
 const STREAM: usize = 567_800;
 
 /// The largest initial error and the largest jump of a wall clock, in seconds. That is about 30 years.

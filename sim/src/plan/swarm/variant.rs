@@ -8,7 +8,7 @@ impl Setup {
     /// Returns variant `number` of this run, which has the same inputs until the time `at`. After that, it makes new
     /// random choices, and soon repeats up to three of its faults.
     #[must_use]
-    pub fn variant(&self, at: Nanos, number: u64) -> Self {
+    pub(crate) fn variant(&self, at: Nanos, number: u64) -> Self {
         let rng = &mut stream(self.seed, Stream::Schedule, 4_800).split(number);
         let mut variant = Self { future: Some((at + 1, number)), ..self.clone() };
         // Stragglers and upgrades depend on their order, and overlapping slowdowns multiply.

@@ -10,7 +10,7 @@ impl Setup {
     /// Returns a schedule file that lists every setting, and names `scheduler` if there is one. [`Setup::from_text`] turns
     /// it into this setup again.
     #[must_use]
-    pub fn to_text(&self, scheduler: Option<Scheduler>) -> String {
+    pub(crate) fn to_text(&self, scheduler: Option<Scheduler>) -> String {
         let mut lines = vec![self.describe()];
         lines.push("# Comments have no effect. To change the run, edit the lines below.".into());
         lines.extend(scheduler.map(|scheduler| format!("set scheduler={scheduler}")));

@@ -14,7 +14,7 @@ use crate::plan::wire;
 
 /// A request that is not about keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BackgroundTask {
+pub(crate) enum BackgroundTask {
     /// Opens an auth session.
     Login {
         /// The user.
@@ -105,7 +105,7 @@ impl BackgroundTask {
     /// # Panics
     /// For [`AuthCommand::OpenSession`], which only members create.
     #[must_use]
-    pub fn encode(&self) -> (Rpc, Bytes) {
+    pub(crate) fn encode(&self) -> (Rpc, Bytes) {
         let (rpc, bytes) = match self {
             Self::Login { name, password } => {
                 let request = pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
@@ -141,7 +141,7 @@ impl BackgroundTask {
 
     /// The command that it proposes, if it raises or clears an alarm.
     #[must_use]
-    pub fn alarm_command(&self) -> Option<Command> {
+    pub(crate) fn alarm_command(&self) -> Option<Command> {
         match *self {
             Self::Disarm(member) => Some(Command::ClearAlarm(Alarm { kind: AlarmKind::NoSpace, member })),
             Self::RaiseCorrupt(member) => Some(Command::RaiseAlarm(Alarm { kind: AlarmKind::Corrupt, member })),
@@ -209,21 +209,21 @@ fn change(command: &AuthCommand) -> (Rpc, Vec<u8>) {
 
 /// The leases in the answer to [`BackgroundTask::Leases`].
 #[must_use]
-pub fn listed(bytes: &Bytes) -> Vec<LeaseId> {
+pub(crate) fn listed(bytes: &Bytes) -> Vec<LeaseId> {
     let reply: pb::LeaseLeasesResponse = wire::message(bytes.clone());
     reply.leases.iter().map(|lease| LeaseId(lease.id)).collect()
 }
 
 /// The members with an alarm of this type, in the answer to a request about alarms.
 #[must_use]
-pub fn alarmed(bytes: &Bytes, kind: pb::AlarmType) -> Vec<NodeId> {
+pub(crate) fn alarmed(bytes: &Bytes, kind: pb::AlarmType) -> Vec<NodeId> {
     let reply: pb::AlarmResponse = wire::message(bytes.clone());
     reply.alarms.iter().filter(|alarm| alarm.alarm() == kind).map(|alarm| NodeId(alarm.member_id)).collect()
 }
 
 /// A permission as the protobuf API has it.
 #[must_use]
-pub fn wire_permission(permission: &Permission) -> authpb::Permission {
+pub(crate) fn wire_permission(permission: &Permission) -> authpb::Permission {
     let perm_type = match permission.allows {
         Allows::Read => 0,
         Allows::Write => 1,

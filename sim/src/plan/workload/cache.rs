@@ -11,7 +11,7 @@ use crate::plan::wire;
 
 /// A step that changed a cache. Steps are kept until they are checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// A list of all objects replaced the cache.
     Listed {
         /// The revision of the list: every page but the first asked for it.
@@ -30,7 +30,7 @@ pub enum Step {
 
 /// All objects under one prefix, as of one revision.
 #[derive(Clone, Debug)]
-pub struct Cache {
+pub(crate) struct Cache {
     /// The objects by key.
     pub objects: BTreeMap<Blob, KeyValue>,
     /// The revision of the cache.
@@ -44,13 +44,13 @@ pub struct Cache {
 impl Cache {
     /// A list of all objects as of `revision`.
     #[must_use]
-    pub fn listed(objects: Vec<KeyValue>, revision: Revision) -> Self {
+    pub(crate) fn listed(objects: Vec<KeyValue>, revision: Revision) -> Self {
         let by_key = objects.iter().map(|kv| (kv.key.clone(), kv.clone())).collect();
         Self { objects: by_key, revision, steps: vec![Step::Listed { revision, objects }], checked_through: revision }
     }
 
     /// Applies the events of a watch. The last one is the newest.
-    pub fn apply(&mut self, events: Vec<mvccpb::Event>) {
+    pub(crate) fn apply(&mut self, events: Vec<mvccpb::Event>) {
         let mut changed = Vec::new();
         for event in events {
             let is_delete = event.r#type == mvccpb::event::EventType::Delete as i32;
@@ -67,7 +67,7 @@ impl Cache {
     }
 
     /// Applies a progress notification: the watch has reported everything up to `revision`. (Kubernetes: bookmark)
-    pub fn reach(&mut self, revision: Revision) {
+    pub(crate) fn reach(&mut self, revision: Revision) {
         if revision > self.revision {
             self.revision = revision;
             self.steps.push(Step::Reached { revision, changed: Vec::new() });

@@ -8,7 +8,7 @@ use crate::plan::draw::one_of;
 
 /// The member that a client talks to, and what is kept of the request in flight: a [`Pending`], unless said otherwise.
 #[derive(Clone, Debug)]
-pub struct Caller<P = Pending> {
+pub(crate) struct Caller<P = Pending> {
     /// The member that the client talks to.
     pub member: usize,
     /// The request in flight.
@@ -19,7 +19,7 @@ pub struct Caller<P = Pending> {
 impl<P> Caller<P> {
     /// Creates a client that starts on `member`.
     #[must_use]
-    pub fn new(member: usize) -> Self {
+    pub(crate) fn new(member: usize) -> Self {
         Self { member, pending: None, calls: 0 }
     }
 
@@ -27,7 +27,7 @@ impl<P> Caller<P> {
     ///
     /// # Panics
     /// If another request is in flight.
-    pub fn start(&mut self, pending: impl FnOnce(u64) -> P) -> u64 {
+    pub(crate) fn start(&mut self, pending: impl FnOnce(u64) -> P) -> u64 {
         assert!(self.pending.is_none(), "one request at a time");
         self.calls += 1;
         self.pending = Some(pending(self.calls));
@@ -35,12 +35,12 @@ impl<P> Caller<P> {
     }
 
     /// Ends the request in flight, if it has this number.
-    pub fn finish(&mut self, call: u64) -> Option<P> {
+    pub(crate) fn finish(&mut self, call: u64) -> Option<P> {
         self.pending.take_if(|_| call == self.calls)
     }
 
     /// Chooses one of these members; it may be the same one.
-    pub fn switch_member(&mut self, rng: &mut Rng, members: &[usize]) {
+    pub(crate) fn switch_member(&mut self, rng: &mut Rng, members: &[usize]) {
         self.member = pick(rng, members);
     }
 }
@@ -50,12 +50,12 @@ impl Caller {
     ///
     /// # Panics
     /// As [`Caller::start`].
-    pub fn send(&mut self, request: ClientRequest, now: Nanos) -> u64 {
+    pub(crate) fn send(&mut self, request: ClientRequest, now: Nanos) -> u64 {
         self.start(|call| Pending { call, request, sent: now })
     }
 }
 
 /// Draws one of these members.
-pub fn pick(rng: &mut Rng, members: &[usize]) -> usize {
+pub(crate) fn pick(rng: &mut Rng, members: &[usize]) -> usize {
     one_of(rng, members)
 }

@@ -16,7 +16,7 @@ use crate::plan::wire;
 
 /// A request of a client.
 #[derive(Clone, Debug)]
-pub enum ClientRequest {
+pub(crate) enum ClientRequest {
     /// An operation that the history contains.
     Op(OpId, Op),
     /// Renews a lease.
@@ -29,7 +29,7 @@ pub enum ClientRequest {
 
 /// A request in flight.
 #[derive(Clone, Debug)]
-pub struct Pending {
+pub(crate) struct Pending {
     /// Its number.
     pub call: u64,
     /// The request.
@@ -40,7 +40,7 @@ pub struct Pending {
 
 /// A lease that a client uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HeldLease {
+pub(crate) struct HeldLease {
     /// Its ID.
     pub id: LeaseId,
     /// As granted.
@@ -51,7 +51,7 @@ pub struct HeldLease {
 
 /// When a client renews its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renewal {
+pub(crate) enum Renewal {
     /// Never: it lets the lease expire.
     Never,
     /// The client never renews the lease. Just before it expires, the client revokes it and requests the same ID
@@ -73,7 +73,7 @@ pub enum Renewal {
 
 /// The next step of a client.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub(crate) enum Step {
     /// Sends an operation, which the history will contain.
     Op(Op),
     /// Renews a lease.
@@ -86,7 +86,7 @@ pub enum Step {
 
 /// A client.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub(crate) struct Client {
     generator: Generator,
     /// The member that it talks to, and its request in flight.
     pub caller: Caller,
@@ -103,7 +103,7 @@ pub struct Client {
 impl Client {
     /// Creates a client that starts on `member`.
     #[must_use]
-    pub fn new(generator: Generator, member: usize) -> Self {
+    pub(crate) fn new(generator: Generator, member: usize) -> Self {
         Self {
             generator,
             caller: Caller::new(member),
@@ -115,7 +115,7 @@ impl Client {
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.generator.reseed(sample);
     }
 
@@ -125,7 +125,7 @@ impl Client {
     }
 
     /// Draws the next step.
-    pub fn step(&mut self, now: Nanos) -> Step {
+    pub(crate) fn step(&mut self, now: Nanos) -> Step {
         if let Some(lease) = self.revoked_lease.take() {
             if is_reused(lease) {
                 return Step::Op(Op::LeaseGrant { id: Some(lease), ttl: self.generator.ttl() });
@@ -170,12 +170,12 @@ impl Client {
     }
 
     /// An answer had this revision.
-    pub fn observe_revision(&mut self, revision: Revision) {
+    pub(crate) fn observe_revision(&mut self, revision: Revision) {
         self.known.revision = self.known.revision.max(revision);
     }
 
     /// A lease was granted.
-    pub fn granted(&mut self, now: Nanos, id: LeaseId, ttl: Ttl) {
+    pub(crate) fn granted(&mut self, now: Nanos, id: LeaseId, ttl: Ttl) {
         let renewal = match self.is_ordinary {
             true => Renewal::EachThird { due: now + third(ttl), term: 0 },
             false if is_reused(id) && self.generator.chance(1, 2) => {
@@ -189,7 +189,7 @@ impl Client {
 
     /// Its lease was renewed in this term. A client that renews each third of the TTL abandons the lease now and then, more
     /// often if the leader has changed.
-    pub fn renewed(&mut self, now: Nanos, new_term: u64) {
+    pub(crate) fn renewed(&mut self, now: Nanos, new_term: u64) {
         let Some(HeldLease { ttl, renewal: Renewal::EachThird { due, term }, .. }) = &mut self.held_lease else {
             return;
         };
@@ -202,13 +202,13 @@ impl Client {
 
     /// The client's lease is revoked. One time in two the client asks another member to renew it: a member that has not
     /// applied the revocation yet must not renew the lease. If the client chose the ID, it asks for it again instead.
-    pub fn revoked(&mut self, id: LeaseId) {
+    pub(crate) fn revoked(&mut self, id: LeaseId) {
         self.held_lease = None;
         self.revoked_lease = self.generator.chance(1, 2).then_some(id);
     }
 
     /// Draws how long to wait for an answer.
-    pub fn request_timeout(&mut self) -> Nanos {
+    pub(crate) fn request_timeout(&mut self) -> Nanos {
         match self.generator.below(10) {
             _ if self.revoked_lease.is_some() => MILLI,
             0 => 10 * MILLI + self.generator.below(200 * MILLI),
@@ -218,17 +218,17 @@ impl Client {
     }
 
     /// Draws the pause before the next request, with this mean.
-    pub fn think_time(&mut self, mean: Nanos) -> Nanos {
+    pub(crate) fn think_time(&mut self, mean: Nanos) -> Nanos {
         if self.revoked_lease.is_some() { MILLI } else { MILLI + self.generator.below(2 * mean) }
     }
 
     /// Chooses one of these members; it may be the same one.
-    pub fn switch_member(&mut self, members: &[usize]) {
+    pub(crate) fn switch_member(&mut self, members: &[usize]) {
         self.caller.switch_member(self.generator.rng(), members);
     }
 
     /// Whether to talk to another member: at random, or to ask it for a revoked lease.
-    pub fn wants_to_switch(&mut self) -> bool {
+    pub(crate) fn wants_to_switch(&mut self) -> bool {
         self.generator.chance(1, 50) || self.revoked_lease.is_some()
     }
 }
@@ -247,7 +247,7 @@ pub(crate) fn encode_request(request: &ClientRequest) -> (Rpc, Bytes) {
 
 /// The method and the encoded form of a request that is no operation of the history.
 #[must_use]
-pub fn lease_request(request: &ClientRequest) -> Option<(Rpc, Bytes)> {
+pub(crate) fn lease_request(request: &ClientRequest) -> Option<(Rpc, Bytes)> {
     match request {
         ClientRequest::Op(..) => None,
         ClientRequest::Background(task) => Some(task.encode()),
@@ -262,12 +262,12 @@ pub fn lease_request(request: &ClientRequest) -> Option<(Rpc, Bytes)> {
 
 /// A linearizable read of every key.
 #[must_use]
-pub fn read_all() -> Op {
+pub(crate) fn read_all() -> Op {
     Op::Range(RangeRequest::new(KeyRange::From(Blob::copy(&[0]))))
 }
 
 /// Whether the ID may be granted more than once: clients choose small IDs, and use them again and again.
 #[must_use]
-pub fn is_reused(id: LeaseId) -> bool {
+pub(crate) fn is_reused(id: LeaseId) -> bool {
     id.0 < 1_000
 }

@@ -16,11 +16,11 @@ use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 
 /// The key whose version counts the compactions. (Kubernetes)
-pub const COUNTER: &str = "compact_rev_key";
+pub(crate) const COUNTER: &str = "compact_rev_key";
 
 /// A client that compacts.
 #[derive(Clone, Debug)]
-pub struct Compactor {
+pub(crate) struct Compactor {
     rng: Rng,
     interval: Nanos,
     /// The member that it talks to, and its request in flight.
@@ -36,18 +36,18 @@ pub struct Compactor {
 impl Compactor {
     /// Creates a client that starts on `member`.
     #[must_use]
-    pub fn new(rng: Rng, interval: Nanos, member: usize) -> Self {
+    pub(crate) fn new(rng: Rng, interval: Nanos, member: usize) -> Self {
         Self { rng, interval, caller: Caller::new(member), version: 0, revision: None, target: None }
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
     }
 
     /// The next request.
     #[must_use]
-    pub fn next(&self) -> Op {
+    pub(crate) fn next(&self) -> Op {
         if let Some(target) = self.target {
             return Op::Compact(target);
         }
@@ -64,7 +64,7 @@ impl Compactor {
     }
 
     /// Handles the outcome of its request. Returns how long to wait until the next one.
-    pub fn handle_outcome(&mut self, outcome: Outcome) -> Nanos {
+    pub(crate) fn handle_outcome(&mut self, outcome: Outcome) -> Nanos {
         self.target = None;
         if let Outcome::Answered(Response::Txn(TxnResult { revision, succeeded, responses })) = outcome {
             let before = self.revision.replace(revision);
@@ -79,12 +79,12 @@ impl Compactor {
     }
 
     /// Draws how long to wait for an answer.
-    pub fn request_timeout(&mut self) -> Nanos {
+    pub(crate) fn request_timeout(&mut self) -> Nanos {
         SECOND + self.rng.below(4 * SECOND)
     }
 
     /// Chooses one of these members; it may be the same one.
-    pub fn switch_member(&mut self, members: &[usize]) {
+    pub(crate) fn switch_member(&mut self, members: &[usize]) {
         self.caller.switch_member(&mut self.rng, members);
     }
 }

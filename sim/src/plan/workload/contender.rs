@@ -25,34 +25,34 @@ use crate::plan::draw::one_of;
 use crate::plan::swarm::Contest;
 
 /// The prefix of the queue. It sorts before all keys that other clients use.
-pub const QUEUE: &str = "a/q/";
+pub(crate) const QUEUE: &str = "a/q/";
 /// The end of [`QUEUE`]'s range.
 const QUEUE_END: &str = "a/q0";
 /// The key that only the holder of the lock writes to.
-pub const PROTECTED: &str = "a/kept";
+pub(crate) const PROTECTED: &str = "a/kept";
 
 /// All keys of the queue.
 #[must_use]
-pub fn queue() -> KeyRange {
+pub(crate) fn queue() -> KeyRange {
     KeyRange::Bounded { start: QUEUE.into(), end: QUEUE_END.into() }
 }
 
 /// The key of a lease in the queue. (etcd: clientv3/concurrency)
 #[must_use]
-pub fn key_of(lease: LeaseId) -> Blob {
+pub(crate) fn key_of(lease: LeaseId) -> Blob {
     Blob::from(format!("{QUEUE}{:x}", lease.0).into_bytes())
 }
 
 /// The fencing token in a value of [`PROTECTED`]: the writer's key in the queue, and its create revision.
 #[must_use]
-pub fn fence_of(value: &[u8]) -> Option<(Blob, Revision)> {
+pub(crate) fn fence_of(value: &[u8]) -> Option<(Blob, Revision)> {
     let mut words = std::str::from_utf8(value).ok()?.split(' ').skip(1);
     Some((Blob::copy(words.next()?.as_bytes()), Revision(words.next()?.parse().ok()?)))
 }
 
 /// A lease, and what its owner believes about it.
 #[derive(Clone, Copy, Debug)]
-pub struct Session {
+pub(crate) struct Session {
     /// Its ID.
     pub lease: LeaseId,
     /// As granted.
@@ -99,7 +99,7 @@ enum Stage {
 
 /// The next step of a contender or an observer.
 #[derive(Clone, Debug)]
-pub enum Next {
+pub(crate) enum Next {
     /// Sends this operation.
     Request(Op),
     /// Opens the watch, or opens it again.
@@ -114,7 +114,7 @@ pub enum Next {
 
 /// The outcome of an operation.
 #[derive(Clone, Debug)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// It was answered.
     Answered(Response),
     /// It was refused, and has no effect.
@@ -127,7 +127,7 @@ pub enum Outcome {
 
 /// An event for the `lock` oracle to check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LockEvent {
+pub(crate) enum LockEvent {
     /// The contender has its turn: its key, created at `place`, was the oldest one at revision `at`.
     Acquired {
         /// The create revision of its key.
@@ -146,7 +146,7 @@ pub enum LockEvent {
 
 /// The response from which a contender learns that it has lost the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LossEvidence {
+pub(crate) enum LossEvidence {
     /// The answer to a renewal.
     Renewal,
     /// The refusal of a request that names the lease.
@@ -159,7 +159,7 @@ pub enum LossEvidence {
 
 /// A client that contends for the lock. It has a session, and at most one request in flight besides a renewal.
 #[derive(Clone, Debug)]
-pub struct Contender {
+pub(crate) struct Contender {
     rng: Rng,
     number: usize,
     contest: Contest,
@@ -188,7 +188,7 @@ pub struct Contender {
 impl Contender {
     /// Creates a client that starts on `member`.
     #[must_use]
-    pub fn new(rng: Rng, number: usize, contest: Contest, member: usize) -> Self {
+    pub(crate) fn new(rng: Rng, number: usize, contest: Contest, member: usize) -> Self {
         Self {
             rng,
             number,
@@ -209,13 +209,13 @@ impl Contender {
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
     }
 
     /// Its lease and place, while it believes that it has its turn.
     #[must_use]
-    pub fn held_lock(&self) -> Option<(LeaseId, Revision)> {
+    pub(crate) fn held_lock(&self) -> Option<(LeaseId, Revision)> {
         match (&self.stage, &self.session) {
             (Stage::Holding { place, .. }, Some(session)) => Some((session.lease, *place)),
             _ => None,
@@ -224,26 +224,26 @@ impl Contender {
 
     /// Whether it waits for the key before its own.
     #[must_use]
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         matches!(self.stage, Stage::Waiting { .. })
     }
 
     /// Whether it has had its last turn, and is idle.
     #[must_use]
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         let is_idle = self.pending.is_none() && self.renewal.is_none();
         self.had_last_turn && is_idle && matches!(self.stage, Stage::Idle) && self.session.is_none()
     }
 
     /// Its state in words.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let Self { number, member, stage, session, pending, watch, .. } = self;
         format!("contender {number}: {stage:?} with {session:?}, asks {member} {pending:?}, watches by {watch:?}")
     }
 
     /// Draws the next step. With `is_last` the final phase has begun, and this is its last turn.
-    pub fn next(&mut self, now: Nanos, is_last: bool) -> Next {
+    pub(crate) fn next(&mut self, now: Nanos, is_last: bool) -> Next {
         if !is_last && self.rng.chance(1, if matches!(self.stage, Stage::Holding { .. }) { 16 } else { 200 }) {
             let ttl = self.session.map_or(SECOND, |session| nanos(session.ttl));
             return Next::Pause(self.rng.below(2 * ttl));
@@ -384,7 +384,7 @@ impl Contender {
     ///
     /// # Errors
     /// Returns a description if the answer is impossible for a correct store.
-    pub fn handle_outcome(
+    pub(crate) fn handle_outcome(
         &mut self,
         op: &Op,
         sent: Nanos,
@@ -459,19 +459,19 @@ impl Contender {
 
     /// Whether it still renews this lease.
     #[must_use]
-    pub fn renews_lease(&self, lease: LeaseId) -> bool {
+    pub(crate) fn renews_lease(&self, lease: LeaseId) -> bool {
         self.session.is_some_and(|session| session.lease == lease && session.renews)
     }
 
     /// A renewal that was sent at `sent` has succeeded.
-    pub fn lease_renewed(&mut self, lease: LeaseId, ttl: Ttl, sent: Nanos) {
+    pub(crate) fn lease_renewed(&mut self, lease: LeaseId, ttl: Ttl, sent: Nanos) {
         if let Some(session) = self.session.as_mut().filter(|session| session.lease == lease) {
             session.believed_until = session.believed_until.max(sent + nanos(ttl));
         }
     }
 
     /// The lease had expired when the renewal arrived.
-    pub fn lease_expired(&mut self, lease: LeaseId) -> Option<LockEvent> {
+    pub(crate) fn lease_expired(&mut self, lease: LeaseId) -> Option<LockEvent> {
         let is_own_doing = matches!(self.stage, Stage::Releasing { release: Release::Revoke, .. });
         if self.session.is_none_or(|session| session.lease != lease) || is_own_doing {
             return None;
@@ -481,14 +481,14 @@ impl Contender {
     }
 
     /// Opens the watch on a member. Returns the number of the stream, and the request to send.
-    pub fn open_watch(&mut self, member: usize) -> Option<(u64, pb::WatchRequest)> {
+    pub(crate) fn open_watch(&mut self, member: usize) -> Option<(u64, pb::WatchRequest)> {
         self.connections += 1;
         let connection = self.connections;
         Some((connection, self.watch.as_mut()?.connect(member, connection)))
     }
 
     /// Handles what the watch received. Returns whether it is time to look at the queue again.
-    pub fn handle_notifications(&mut self, notifications: &[Notification]) -> bool {
+    pub(crate) fn handle_notifications(&mut self, notifications: &[Notification]) -> bool {
         let Stage::Waiting { place } = self.stage else { return false };
         let is_delete = |event: &mvccpb::Event| event.r#type == mvccpb::event::EventType::Delete as i32;
         let is_over = notifications.iter().any(|it| match it {
@@ -503,7 +503,7 @@ impl Contender {
     }
 
     /// Begins a request. Returns its number.
-    pub fn start_call(&mut self, pending: impl FnOnce(u64) -> Pending, is_renewal: bool) -> u64 {
+    pub(crate) fn start_call(&mut self, pending: impl FnOnce(u64) -> Pending, is_renewal: bool) -> u64 {
         self.calls += 1;
         let slot = if is_renewal { &mut self.renewal } else { &mut self.pending };
         assert!(slot.is_none(), "one request and one renewal at a time");
@@ -512,13 +512,13 @@ impl Contender {
     }
 
     /// Ends the request in flight, or the renewal, if it has this number.
-    pub fn finish_call(&mut self, call: u64) -> Option<Pending> {
+    pub(crate) fn finish_call(&mut self, call: u64) -> Option<Pending> {
         let renewal = self.renewal.take_if(|pending| pending.call == call);
         renewal.or_else(|| self.pending.take_if(|pending| pending.call == call))
     }
 
     /// Draws how long to wait for an answer.
-    pub fn request_timeout(&mut self) -> Nanos {
+    pub(crate) fn request_timeout(&mut self) -> Nanos {
         match self.rng.below(10) {
             0 => 10 * MILLI + self.rng.below(200 * MILLI),
             _ => 300 * MILLI + self.rng.below(4 * SECOND),
@@ -526,23 +526,23 @@ impl Contender {
     }
 
     /// Draws the pause before the next step.
-    pub fn think_time(&mut self) -> Nanos {
+    pub(crate) fn think_time(&mut self) -> Nanos {
         MILLI + self.rng.below(2 * self.contest.pause)
     }
 
     /// Draws the time until the next renewal.
-    pub fn renewal_interval(&mut self) -> Nanos {
+    pub(crate) fn renewal_interval(&mut self) -> Nanos {
         let ttl = self.session.map_or(SECOND, |session| nanos(session.ttl));
         ttl / 5 + self.rng.below(ttl / 5)
     }
 
     /// Chooses one of these members; it may be the same one.
-    pub fn switch_member(&mut self, members: &[usize]) {
+    pub(crate) fn switch_member(&mut self, members: &[usize]) {
         self.member = one_of(&mut self.rng, members);
     }
 
     /// Whether to talk to another member, at random.
-    pub fn wants_to_switch(&mut self) -> bool {
+    pub(crate) fn wants_to_switch(&mut self) -> bool {
         self.rng.chance(1, 20)
     }
 }

@@ -35,13 +35,13 @@ const TRIES_MAX: u64 = 6;
 
 /// All objects.
 #[must_use]
-pub fn objects() -> KeyRange {
+pub(crate) fn objects() -> KeyRange {
     KeyRange::Bounded { start: OBJECTS.into(), end: OBJECTS_END.into() }
 }
 
 /// The next step of a controller.
 #[derive(Clone, Debug)]
-pub enum Next {
+pub(crate) enum Next {
     /// Sends this operation.
     Request(Op),
     /// Opens the watch, or opens it again.
@@ -54,7 +54,7 @@ pub enum Next {
 
 /// A cache of all objects, and the watch that keeps it up to date. (client-go: informer)
 #[derive(Clone, Debug)]
-pub struct Informer {
+pub(crate) struct Informer {
     /// The cache.
     pub cache: Cache,
     /// The watch.
@@ -84,7 +84,7 @@ enum ObjectOp {
 
 /// A controller: a cache, and at most one request in flight.
 #[derive(Clone, Debug)]
-pub struct Controller {
+pub(crate) struct Controller {
     rng: Rng,
     number: usize,
     plane: ControlPlane,
@@ -109,7 +109,7 @@ pub struct Controller {
 impl Controller {
     /// Creates a client that starts on `member`.
     #[must_use]
-    pub fn new(rng: Rng, number: usize, plane: ControlPlane, member: usize) -> Self {
+    pub(crate) fn new(rng: Rng, number: usize, plane: ControlPlane, member: usize) -> Self {
         Self {
             rng,
             number,
@@ -128,13 +128,13 @@ impl Controller {
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
     }
 
     /// Whether it will change nothing any more, once the final phase has begun.
     #[must_use]
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.caller
             .pending
             .as_ref()
@@ -143,19 +143,19 @@ impl Controller {
 
     /// Whether it has listed all objects, and its watch is open.
     #[must_use]
-    pub fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         self.informer.as_ref().is_some_and(|informer| informer.watch.is_live())
     }
 
     /// The oldest revision that it may still report.
     #[must_use]
-    pub fn oldest_revision(&self) -> Option<Revision> {
+    pub(crate) fn oldest_revision(&self) -> Option<Revision> {
         self.informer.as_ref().map(|informer| informer.cache.revision).or(self.listing.revision)
     }
 
     /// Its state in words.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let Self { number, caller: Caller { member, pending, .. }, informer, listing, .. } = self;
         let has = informer.as_ref().map_or_else(
             || format!("lists at {:?}, {} of {} so far", listing.revision, listing.objects.len(), listing.count),
@@ -165,7 +165,7 @@ impl Controller {
     }
 
     /// Draws the next step. With `is_last` the final phase has begun, and it changes nothing any more.
-    pub fn next(&mut self, is_last: bool) -> Next {
+    pub(crate) fn next(&mut self, is_last: bool) -> Next {
         let Some(informer) = &self.informer else { return Next::Request(self.next_page()) };
         let is_connected = informer.watch.connected;
         match if is_last { u64::MAX } else { self.rng.below(300) } {
@@ -275,7 +275,7 @@ impl Controller {
     ///
     /// # Errors
     /// No correct store gives this answer.
-    pub fn handle_outcome(&mut self, op: &Op, outcome: Outcome) -> Result<(), String> {
+    pub(crate) fn handle_outcome(&mut self, op: &Op, outcome: Outcome) -> Result<(), String> {
         match outcome {
             Outcome::Answered(Response::Range(page)) if is_page(op) => self.add_page(page),
             Outcome::Refused(Error::Compacted { .. }) if is_page(op) => {
@@ -323,14 +323,14 @@ impl Controller {
     }
 
     /// Opens the watch on a member. Returns the number of the stream, and the request to send.
-    pub fn open_watch(&mut self, member: usize) -> Option<(u64, pb::WatchRequest)> {
+    pub(crate) fn open_watch(&mut self, member: usize) -> Option<(u64, pb::WatchRequest)> {
         self.connections += 1;
         let connection = self.connections;
         Some((connection, self.informer.as_mut()?.watch.connect(member, connection)))
     }
 
     /// Handles what the watch received. Returns whether the controller must list again.
-    pub fn handle_notifications(&mut self, notifications: Vec<Notification>) -> bool {
+    pub(crate) fn handle_notifications(&mut self, notifications: Vec<Notification>) -> bool {
         for notification in notifications {
             let Some(Informer { cache, .. }) = &mut self.informer else { break };
             match notification {
@@ -350,12 +350,12 @@ impl Controller {
     }
 
     /// The watch cannot continue, since the next revision is compacted: lists again.
-    pub fn watch_expired(&mut self) {
+    pub(crate) fn watch_expired(&mut self) {
         self.relist(false);
     }
 
     /// Draws how long to wait for an answer.
-    pub fn request_timeout(&mut self) -> Nanos {
+    pub(crate) fn request_timeout(&mut self) -> Nanos {
         match self.rng.below(10) {
             0 => 10 * MILLI + self.rng.below(200 * MILLI),
             _ => 300 * MILLI + self.rng.below(4 * SECOND),
@@ -363,27 +363,27 @@ impl Controller {
     }
 
     /// Draws the pause before the next step.
-    pub fn think_time(&mut self) -> Nanos {
+    pub(crate) fn think_time(&mut self) -> Nanos {
         MILLI + self.rng.below(2 * self.plane.pause)
     }
 
     /// Draws how long reading a message takes: mostly no time.
-    pub fn read_delay(&mut self) -> Nanos {
+    pub(crate) fn read_delay(&mut self) -> Nanos {
         if self.rng.chance(1, 100) { self.rng.below(3 * SECOND) } else { 0 }
     }
 
     /// Draws one of these members.
-    pub fn pick(&mut self, members: &[usize]) -> usize {
+    pub(crate) fn pick(&mut self, members: &[usize]) -> usize {
         pick(&mut self.rng, members)
     }
 
     /// Chooses one of these members; it may be the same one.
-    pub fn switch_member(&mut self, members: &[usize]) {
+    pub(crate) fn switch_member(&mut self, members: &[usize]) {
         self.caller.switch_member(&mut self.rng, members);
     }
 
     /// Whether to talk to another member, at random.
-    pub fn wants_to_switch(&mut self) -> bool {
+    pub(crate) fn wants_to_switch(&mut self) -> bool {
         self.rng.chance(1, 20)
     }
 }

@@ -14,7 +14,7 @@ const QUIET_TIME: Nanos = 12 * SECOND;
 
 /// The part of an operator that raises and clears CORRUPT alarms.
 #[derive(Clone, Debug)]
-pub struct CorruptAlarms {
+pub(crate) struct CorruptAlarms {
     rng: Rng,
     /// Alarms are raised before this time.
     pub until: Nanos,
@@ -26,7 +26,7 @@ impl CorruptAlarms {
     /// Raises alarms in half of the runs with users or a quota, unless they have contenders or controllers. The progress of
     /// those clients, and of stragglers in other runs, is checked before the last alarms are cleared.
     #[must_use]
-    pub fn draw(setup: &Setup) -> Self {
+    pub(crate) fn draw(setup: &Setup) -> Self {
         let mut rng = setup.stream(Stream::Alarm, 0);
         let has_time = setup.contest.is_none() && setup.control_plane.is_none();
         let is_drawn = rng.chance(1, 2) && has_time && setup.policies.restricts_clients() && !setup.is_migration();
@@ -35,12 +35,12 @@ impl CorruptAlarms {
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
     }
 
     /// Draws whether the operator's next request raises or clears an alarm. An alarm may name any member, or none.
-    pub fn step(&mut self, now: Nanos) -> Option<BackgroundTask> {
+    pub(crate) fn step(&mut self, now: Nanos) -> Option<BackgroundTask> {
         if !self.raised.is_empty() && self.rng.chance(1, 15) {
             return self.raised.pop().map(BackgroundTask::ClearCorrupt);
         }

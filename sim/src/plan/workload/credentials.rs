@@ -14,20 +14,20 @@ use crate::plan::call::CallError;
 use crate::plan::wire;
 
 /// The users of ordinary clients.
-pub const USERS: [&str; 4] = ["u0", "u1", "u2", "u3"];
+pub(crate) const USERS: [&str; 4] = ["u0", "u1", "u2", "u3"];
 /// The user with all permissions.
-pub const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 /// The root user's password. It is set to the same value again and again, which ends all of the user's sessions.
-pub const ROOT_PASSWORD: &str = "r00t";
+pub(crate) const ROOT_PASSWORD: &str = "r00t";
 /// The passwords that a user may have.
-pub const PASSWORDS: [&str; 2] = ["one", "two"];
+pub(crate) const PASSWORDS: [&str; 2] = ["one", "two"];
 
 /// Stands in the place of a token for a client that has the root user's certificate instead.
 pub(crate) const ROOT_CERTIFICATE: &str = "CN=root";
 
 /// The credentials of one client.
 #[derive(Clone, Debug)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     rng: Rng,
     user: &'static str,
     token: Option<Token>,
@@ -38,19 +38,19 @@ pub struct Credentials {
 impl Credentials {
     /// The credentials of client `number`.
     #[must_use]
-    pub fn new(rng: Rng, number: usize) -> Self {
+    pub(crate) fn new(rng: Rng, number: usize) -> Self {
         let user = if number % 6 == 5 { ROOT } else { USERS[number % USERS.len()] };
         Self { rng, user, token: None, is_open: true }
     }
 
     /// The credentials of the root user.
     #[must_use]
-    pub fn of_root(rng: Rng) -> Self {
+    pub(crate) fn of_root(rng: Rng) -> Self {
         Self { rng, user: ROOT, token: None, is_open: true }
     }
 
     /// A login, if the client sends one before its next request.
-    pub fn login(&mut self) -> Option<BackgroundTask> {
+    pub(crate) fn login(&mut self) -> Option<BackgroundTask> {
         // While authentication is off, few clients log in.
         let (some, of) = if self.is_open { (1, 30) } else { (2, 3) };
         if self.token.is_some() || !self.rng.chance(some, of) {
@@ -62,18 +62,18 @@ impl Credentials {
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
     }
 
     /// The token of the last login, if it is still valid as far as the client knows.
     #[must_use]
-    pub fn token(&self) -> Option<&Token> {
+    pub(crate) fn token(&self) -> Option<&Token> {
         self.token.as_ref()
     }
 
     /// Draws the token for the next request: mostly the client's own, sometimes a wrong one or none.
-    pub fn next_token(&mut self) -> Option<Token> {
+    pub(crate) fn next_token(&mut self) -> Option<Token> {
         match self.rng.below(100) {
             0 => Some(Arc::from("s0000000000000000.7")),
             1 => Some(Arc::from("nonsense")),
@@ -83,7 +83,7 @@ impl Credentials {
     }
 
     /// Handles the answer to a login.
-    pub fn logged_in(&mut self, answer: &Result<Bytes, CallError>) {
+    pub(crate) fn logged_in(&mut self, answer: &Result<Bytes, CallError>) {
         match answer {
             Ok(bytes) => {
                 let reply: pb::AuthenticateResponse = wire::message(bytes.clone());
@@ -95,7 +95,7 @@ impl Credentials {
     }
 
     /// Handles the answer to another request: it may show that the session has ended, or whether authentication is on.
-    pub fn update(&mut self, answer: &Result<Bytes, CallError>) {
+    pub(crate) fn update(&mut self, answer: &Result<Bytes, CallError>) {
         let Err(CallError::Status(status)) = answer else { return };
         if *status == Error::InvalidAuthToken.into() {
             (self.token, self.is_open) = (None, false);

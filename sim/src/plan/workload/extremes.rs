@@ -19,7 +19,7 @@ const LONG_KEYS: [(u8, usize); 6] =
 
 /// Changes operations into extreme ones.
 #[derive(Clone, Debug)]
-pub struct Extremes {
+pub(crate) struct Extremes {
     rng: Rng,
     /// Whether [`Extremes::apply`] changes any operations in this run.
     pub has_large_requests: bool,
@@ -29,24 +29,24 @@ pub struct Extremes {
 impl Extremes {
     /// An eighth of the runs have large requests, and a quarter have physical compactions.
     #[must_use]
-    pub fn draw(setup: &Setup) -> Self {
+    pub(crate) fn draw(setup: &Setup) -> Self {
         let mut rng = setup.stream(Stream::Extremes, 0);
         Self { has_large_requests: rng.chance(1, 8), has_physical_compactions: rng.chance(1, 4), rng }
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
     }
 
     /// Whether the compactions of this client are answered only once the rows are gone.
     #[must_use]
-    pub fn compacts_physically(&self, client: usize) -> bool {
+    pub(crate) fn compacts_physically(&self, client: usize) -> bool {
         self.has_physical_compactions && client % 4 == 2
     }
 
     /// Occasionally makes `op` extreme. Returns whether it did.
-    pub fn apply(&mut self, op: &mut Op) -> bool {
+    pub(crate) fn apply(&mut self, op: &mut Op) -> bool {
         if !self.has_large_requests || !self.rng.chance(1, 100) {
             return false;
         }

@@ -16,7 +16,7 @@ use crate::plan::draw::{below, one_of};
 
 /// A request of an administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Task {
+pub(crate) enum Task {
     /// Lists the members; linearizably, if `true`.
     List(bool),
     /// Adds a member that will run on this machine.
@@ -41,7 +41,7 @@ pub enum Task {
 
 /// A request in flight.
 #[derive(Clone, Debug)]
-pub struct Pending {
+pub(crate) struct Pending {
     /// Its number.
     pub call: u64,
     /// The request.
@@ -52,7 +52,7 @@ pub struct Pending {
 
 /// An administrator.
 #[derive(Clone, Debug)]
-pub struct Admin {
+pub(crate) struct Admin {
     rng: Rng,
     /// The member that it talks to, and its request in flight.
     pub caller: Caller<Pending>,
@@ -69,13 +69,13 @@ pub struct Admin {
 
 impl Admin {
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
     }
 
     /// Begins with the member on machine `member`.
     #[must_use]
-    pub fn new(mut rng: Rng, member: usize) -> Self {
+    pub(crate) fn new(mut rng: Rng, member: usize) -> Self {
         // Some learners are left for the drills.
         let last_attempts = if rng.chance(1, 6) { 0 } else { 8 };
         Self { rng, caller: Caller::new(member), known: vec![], removing: None, may_still_remove: false, last_attempts }
@@ -83,7 +83,7 @@ impl Admin {
 
     /// Draws the next request. `free`: machines without a member. `removable`: members that can be removed without
     /// risk. If an exclusion alarm is on (`alarmed`), it often removes a member.
-    pub fn next(&mut self, free: &[usize], removable: &[NodeId], alarmed: bool) -> Task {
+    pub(crate) fn next(&mut self, free: &[usize], removable: &[NodeId], alarmed: bool) -> Task {
         if let Some(id) = self.removing {
             return if self.rng.chance(1, 3) { Task::List(true) } else { Task::Remove(id) };
         }
@@ -153,28 +153,28 @@ impl Admin {
     }
 
     /// Chooses one of these machines; it may be the same one.
-    pub fn switch_member(&mut self, members: &[usize]) {
+    pub(crate) fn switch_member(&mut self, members: &[usize]) {
         self.caller.switch_member(&mut self.rng, members);
     }
 
     /// True with this probability.
-    pub fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
+    pub(crate) fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
         self.rng.chance(numerator, denominator)
     }
 
     /// Draws how long to wait for an answer.
-    pub fn request_timeout(&mut self) -> Nanos {
+    pub(crate) fn request_timeout(&mut self) -> Nanos {
         let longest = if self.rng.chance(1, 4) { 8 * SECOND } else { SECOND };
         500 * MILLI + self.rng.below(longest)
     }
 
     /// Draws the pause before the next request, with this mean.
-    pub fn think_time(&mut self, mean: Nanos) -> Nanos {
+    pub(crate) fn think_time(&mut self, mean: Nanos) -> Nanos {
         MILLI + self.rng.below(2 * mean)
     }
 
     /// Draws how long it takes to set up a machine for a new member.
-    pub fn delay(&mut self) -> Nanos {
+    pub(crate) fn delay(&mut self) -> Nanos {
         let span = if self.rng.chance(1, 4) { 10 * SECOND } else { SECOND / 2 };
         self.rng.below(span)
     }
@@ -182,7 +182,7 @@ impl Admin {
 
 /// The method and the encoded form of a request.
 #[must_use]
-pub fn encode(task: &Task) -> (Rpc, Bytes) {
+pub(crate) fn encode(task: &Task) -> (Rpc, Bytes) {
     let (rpc, bytes) = match task {
         Task::List(linearizable) => {
             (Rpc::MemberList, pb::MemberListRequest { linearizable: *linearizable }.encode_to_vec())

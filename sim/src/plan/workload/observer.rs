@@ -18,7 +18,7 @@ use crate::plan::wire;
 
 /// A key in the queue of an election, as an observer knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Leader {
+pub(crate) struct Leader {
     /// The revision at which the key was created: the place in the queue.
     pub place: Revision,
     /// The revision at which the key was written last: the leader's latest proclamation.
@@ -27,7 +27,7 @@ pub struct Leader {
 
 /// A span of revisions that an observer saw without a gap.
 #[derive(Clone, Debug)]
-pub struct ObservedSpan {
+pub(crate) struct ObservedSpan {
     /// The first revision. If there was a leader then, it is the first of `leaders`.
     pub from: Revision,
     /// The last revision.
@@ -38,7 +38,7 @@ pub struct ObservedSpan {
 
 /// An observer: it must see every leader and every proclamation.
 #[derive(Clone, Debug)]
-pub struct Observer {
+pub(crate) struct Observer {
     rng: Rng,
     /// The member that it talks to, and its request in flight.
     pub caller: Caller,
@@ -55,7 +55,7 @@ pub struct Observer {
 impl Observer {
     /// Creates a client that starts on `member`.
     #[must_use]
-    pub fn new(rng: Rng, member: usize) -> Self {
+    pub(crate) fn new(rng: Rng, member: usize) -> Self {
         Self {
             rng,
             caller: Caller::new(member),
@@ -68,12 +68,12 @@ impl Observer {
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
     }
 
     /// Draws the next step.
-    pub fn next(&mut self, is_last: bool) -> Next {
+    pub(crate) fn next(&mut self, is_last: bool) -> Next {
         let Some(watch) = &self.watch else {
             let serializable = self.rng.chance(1, 3);
             return Next::Request(Op::Range(RangeRequest { serializable, ..RangeRequest::new(queue()) }));
@@ -85,7 +85,7 @@ impl Observer {
     }
 
     /// The queue has been read: watches it from that revision on.
-    pub fn start_watching(&mut self, result: RangeResult) {
+    pub(crate) fn start_watching(&mut self, result: RangeResult) {
         let RangeResult { revision, kvs, .. } = result;
         let known = |kv: KeyValue| (kv.key, Leader { place: kv.create_revision, proclaimed: kv.mod_revision });
         self.places = kvs.into_iter().map(known).collect();
@@ -100,14 +100,14 @@ impl Observer {
     }
 
     /// Opens the watch on a member. Returns the number of the stream, and the request to send.
-    pub fn open_watch(&mut self, member: usize) -> Option<(u64, pb::WatchRequest)> {
+    pub(crate) fn open_watch(&mut self, member: usize) -> Option<(u64, pb::WatchRequest)> {
         self.connections += 1;
         let connection = self.connections;
         Some((connection, self.watch.as_mut()?.connect(member, connection)))
     }
 
     /// Handles what the watch received.
-    pub fn handle_notifications(&mut self, notifications: Vec<Notification>) {
+    pub(crate) fn handle_notifications(&mut self, notifications: Vec<Notification>) {
         for notification in notifications {
             match notification {
                 Notification::Created { .. } => {}
@@ -145,17 +145,17 @@ impl Observer {
     }
 
     /// Draws how long to wait for an answer.
-    pub fn request_timeout(&mut self) -> Nanos {
+    pub(crate) fn request_timeout(&mut self) -> Nanos {
         300 * MILLI + self.rng.below(4 * SECOND)
     }
 
     /// Draws the pause before the next step.
-    pub fn think_time(&mut self) -> Nanos {
+    pub(crate) fn think_time(&mut self) -> Nanos {
         50 * MILLI + self.rng.below(2 * SECOND)
     }
 
     /// Chooses one of these members; it may be the same one.
-    pub fn switch_member(&mut self, members: &[usize]) {
+    pub(crate) fn switch_member(&mut self, members: &[usize]) {
         self.caller.switch_member(&mut self.rng, members);
     }
 }

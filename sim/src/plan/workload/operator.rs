@@ -23,7 +23,7 @@ const ROLES: [&str; 3] = ["r0", "r1", "r2"];
 
 /// A request of an operator.
 #[derive(Clone, Debug)]
-pub enum Task {
+pub(crate) enum Task {
     /// An operation of the history.
     Op(Op),
     /// A request that is not about keys.
@@ -47,7 +47,7 @@ const PUTS_PER_TXN: usize = 100;
 
 /// An operator.
 #[derive(Clone, Debug)]
-pub struct Operator {
+pub(crate) struct Operator {
     rng: Rng,
     policies: Policies,
     keys: u64,
@@ -68,7 +68,7 @@ pub struct Operator {
 impl Operator {
     /// An operator under these policies. Clients use `keys` keys.
     #[must_use]
-    pub fn new(rng: Rng, policies: Policies, keys: u64) -> Self {
+    pub(crate) fn new(rng: Rng, policies: Policies, keys: u64) -> Self {
         let credentials = Credentials::of_root(rng.split(1));
         let setup_commands = if policies.auth { setup_commands(keys, policies) } else { VecDeque::new() };
         Self {
@@ -85,13 +85,13 @@ impl Operator {
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
         self.credentials.reseed(sample);
     }
 
     /// Draws the next request. `newest` is the highest revision that any client was told.
-    pub fn step(&mut self, newest: Revision, members: usize) -> Task {
+    pub(crate) fn step(&mut self, newest: Revision, members: usize) -> Task {
         if let Some(command) = self.setup_commands.front() {
             return Task::Background(BackgroundTask::Change(command.clone()));
         }
@@ -154,7 +154,7 @@ impl Operator {
     }
 
     /// A lease was granted.
-    pub fn granted(&mut self, lease: LeaseId) {
+    pub(crate) fn granted(&mut self, lease: LeaseId) {
         self.burst.granted.push(lease);
     }
 
@@ -244,7 +244,7 @@ impl Operator {
     }
 
     /// A change of users or roles was answered.
-    pub fn changed(&mut self, command: &AuthCommand, answer: Result<(), &CallError>) {
+    pub(crate) fn changed(&mut self, command: &AuthCommand, answer: Result<(), &CallError>) {
         let done = match answer {
             Ok(()) => true,
             Err(CallError::Status(status)) => {
@@ -258,31 +258,31 @@ impl Operator {
     }
 
     /// Draws how long to wait for an answer.
-    pub fn request_timeout(&mut self) -> Nanos {
+    pub(crate) fn request_timeout(&mut self) -> Nanos {
         SECOND + self.rng.below(4 * SECOND)
     }
 
     /// Draws the pause before the next request.
-    pub fn think_time(&mut self) -> Nanos {
+    pub(crate) fn think_time(&mut self) -> Nanos {
         let is_busy = !self.setup_commands.is_empty() || self.burst.missing > 0;
         let mean = if is_busy { 2 * MILLI } else { 60 * MILLI };
         MILLI + self.rng.below(2 * mean)
     }
 
     /// Chooses one of `members` members; it may be the same one.
-    pub fn switch_member(&mut self, members: usize) {
+    pub(crate) fn switch_member(&mut self, members: usize) {
         self.caller.member = below(&mut self.rng, members);
     }
 
     /// Whether to talk to another member, at random.
-    pub fn wants_to_switch(&mut self) -> bool {
+    pub(crate) fn wants_to_switch(&mut self) -> bool {
         self.setup_commands.is_empty() && self.hash_round.is_none() && self.burst.missing == 0 && self.rng.chance(1, 10)
     }
 }
 
 /// Every key.
 #[must_use]
-pub fn everything() -> KeyRange {
+pub(crate) fn everything() -> KeyRange {
     KeyRange::From(Blob::copy(&[0]))
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn is_refusal(message: &Bytes) -> bool {
 
 /// A watch over all its connections.
 #[derive(Clone, Debug)]
-pub struct WatchConnection {
+pub(crate) struct WatchConnection {
     /// The options of the watch, and what it has received.
     pub watcher: Watcher,
     /// The watch checker looks at what the watch received.
@@ -33,7 +33,7 @@ pub struct WatchConnection {
 impl WatchConnection {
     /// A watch of `range` from revision `next` on, not connected yet.
     #[must_use]
-    pub fn new(range: KeyRange, next: Revision, connection: u64) -> Self {
+    pub(crate) fn new(range: KeyRange, next: Revision, connection: u64) -> Self {
         let options = WatchOptions { range, no_put: false, no_delete: false, prev_kv: false, progress_notify: false };
         let mut watcher = Watcher::of(options, Vec::new());
         watcher.next = Some(next);
@@ -42,14 +42,14 @@ impl WatchConnection {
 
     /// A watch that also asks for `prev_kv` and progress notifications, and is checked by what it receives.
     #[must_use]
-    pub fn checked(range: KeyRange, next: Revision, connection: u64) -> Self {
+    pub(crate) fn checked(range: KeyRange, next: Revision, connection: u64) -> Self {
         let mut watch = Self::new(range, next, connection);
         (watch.watcher.options.prev_kv, watch.watcher.options.progress_notify, watch.is_checked) = (true, true, true);
         watch
     }
 
     /// Opens a stream, from where the last one broke. Returns the request to send.
-    pub fn connect(&mut self, member: usize, connection: u64) -> pb::WatchRequest {
+    pub(crate) fn connect(&mut self, member: usize, connection: u64) -> pb::WatchRequest {
         (self.member, self.connection, self.connected) = (member, connection, true);
         let create = pb::watch_request::RequestUnion::CreateRequest(self.watcher.reconnect());
         pb::WatchRequest { request_union: Some(create) }
@@ -57,13 +57,13 @@ impl WatchConnection {
 
     /// The member and the number of the stream, if it is open.
     #[must_use]
-    pub fn stream(&self) -> Option<(usize, u64)> {
+    pub(crate) fn stream(&self) -> Option<(usize, u64)> {
         self.connected.then_some((self.member, self.connection))
     }
 
     /// Whether the watch has been created on an open stream.
     #[must_use]
-    pub fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         self.connected && self.watcher.is_live()
     }
 
@@ -71,7 +71,7 @@ impl WatchConnection {
     ///
     /// # Errors
     /// The message breaks the protocol.
-    pub fn receive(&mut self, now: Nanos, message: Bytes) -> Result<(Revision, Vec<Notification>), String> {
+    pub(crate) fn receive(&mut self, now: Nanos, message: Bytes) -> Result<(Revision, Vec<Notification>), String> {
         let response: pb::WatchResponse = wire::message(message);
         let header = Revision(response.header.as_ref().map_or(0, |header| header.revision));
         let known = self.watcher.notifications.len();

@@ -17,7 +17,7 @@ use crate::plan::wire;
 
 /// The options of a watcher, for all its connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchOptions {
+pub(crate) struct WatchOptions {
     /// The keys to watch.
     pub range: KeyRange,
     /// Filters puts out.
@@ -43,7 +43,7 @@ impl WatchOptions {
 
 /// What a watcher receives.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Notification {
+pub(crate) enum Notification {
     /// The watcher was created on a member.
     Created {
         /// The first revision asked for; `None`: from now on.
@@ -66,7 +66,7 @@ pub enum Notification {
 
 /// A request for a progress notification to all watchers of a stream.
 #[must_use]
-pub fn progress_request() -> pb::WatchRequest {
+pub(crate) fn progress_request() -> pb::WatchRequest {
     request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
 }
 
@@ -76,7 +76,7 @@ fn request(request: RequestUnion) -> pb::WatchRequest {
 
 /// The state that the `watch` oracle keeps for a watcher, across all its connections.
 #[derive(Clone, Debug, Default)]
-pub struct WatchChecker {
+pub(crate) struct WatchChecker {
     pub(crate) watcher: Option<quorate_jepsen::watch::Watcher>,
     /// The revision in the header of the watcher's creation, or of its last events.
     pub(crate) announced: Revision,
@@ -86,7 +86,7 @@ pub struct WatchChecker {
 
 /// A watcher over all its connections.
 #[derive(Clone, Debug)]
-pub struct Watcher {
+pub(crate) struct Watcher {
     /// What it wants.
     pub options: WatchOptions,
     /// What it has received since the checker last looked.
@@ -126,7 +126,7 @@ struct Unread {
 
 /// A client of watches.
 #[derive(Clone, Debug)]
-pub struct WatchClient {
+pub(crate) struct WatchClient {
     generator: Generator,
     /// The member that it talks to.
     pub member: usize,
@@ -160,13 +160,13 @@ pub struct WatchClient {
 
 impl WatchClient {
     /// How many notifications of changes its watchers have received.
-    pub fn changes(&self) -> usize {
+    pub(crate) fn changes(&self) -> usize {
         self.finished_totals.0 + self.watchers.iter().map(|watcher| watcher.changes).sum::<usize>()
     }
 
     /// Creates a client that starts on `member`.
     #[must_use]
-    pub fn new(generator: Generator, member: usize, audits: bool) -> Self {
+    pub(crate) fn new(generator: Generator, member: usize, audits: bool) -> Self {
         Self {
             generator,
             audits,
@@ -187,12 +187,12 @@ impl WatchClient {
     }
 
     /// Replaces the random stream.
-    pub fn reseed(&mut self, sample: u64) {
+    pub(crate) fn reseed(&mut self, sample: u64) {
         self.generator.reseed(sample);
     }
 
     /// Draws new watchers, until `wanted` are not finished.
-    pub fn draw_watchers(&mut self, newest: Revision, wanted: usize) -> Vec<Watcher> {
+    pub(crate) fn draw_watchers(&mut self, newest: Revision, wanted: usize) -> Vec<Watcher> {
         let mut new = Vec::new();
         if self.audits && self.watchers.iter().all(|watcher| watcher.finished || !watcher.options.is_everything()) {
             let from =
@@ -216,7 +216,7 @@ impl WatchClient {
 
     /// Opens a stream on `member`. Returns the requests to send: every unfinished watcher from where it broke, and the
     /// new ones.
-    pub fn connect(&mut self, member: usize, new: Vec<Watcher>) -> Vec<pb::WatchRequest> {
+    pub(crate) fn connect(&mut self, member: usize, new: Vec<Watcher>) -> Vec<pb::WatchRequest> {
         self.member = member;
         self.connection += 1;
         self.connected = true;
@@ -231,7 +231,7 @@ impl WatchClient {
     }
 
     /// Creates more watchers on the open stream. Returns the requests to send.
-    pub fn add(&mut self, new: Vec<Watcher>) -> Vec<pb::WatchRequest> {
+    pub(crate) fn add(&mut self, new: Vec<Watcher>) -> Vec<pb::WatchRequest> {
         let first = self.watchers.len();
         self.watchers.extend(new);
         self.create_from(first)
@@ -257,7 +257,7 @@ impl WatchClient {
     }
 
     /// Draws the ID of a watcher on the open stream to cancel, if there is one. One that sees everything stays.
-    pub fn draw_unwanted(&mut self) -> Option<i64> {
+    pub(crate) fn draw_unwanted(&mut self) -> Option<i64> {
         let may_go = |number: &usize| {
             let watcher = &self.watchers[*number];
             // An unanswered create could be given the ID before the cancel arrives.
@@ -287,7 +287,7 @@ impl WatchClient {
 
     /// Cancels the watcher with this ID on the open stream. Returns the request to send. What was sent before the member
     /// gets it still arrives.
-    pub fn cancel(&mut self, watch_id: i64) -> pb::WatchRequest {
+    pub(crate) fn cancel(&mut self, watch_id: i64) -> pb::WatchRequest {
         for number in self.ids.possible_owners(watch_id) {
             self.watchers[number].is_unwanted = true;
             // A request cannot name 0.
@@ -297,7 +297,7 @@ impl WatchClient {
     }
 
     /// Whether to cancel a watcher and to create others on the open stream.
-    pub fn wants_other_watchers(&mut self) -> bool {
+    pub(crate) fn wants_other_watchers(&mut self) -> bool {
         self.generator.chance(1, 4)
     }
 
@@ -350,7 +350,7 @@ impl WatchClient {
     }
 
     /// The stream has ended.
-    pub fn disconnected(&mut self) {
+    pub(crate) fn disconnected(&mut self) {
         self.connected = false;
         for watcher in &mut self.watchers {
             watcher.live = false;
@@ -360,23 +360,23 @@ impl WatchClient {
     }
 
     /// A message arrived.
-    pub fn arrived(&mut self, message: Bytes, bytes: u64) {
+    pub(crate) fn arrived(&mut self, message: Bytes, bytes: u64) {
         self.unread.push_back(Unread { message, bytes });
     }
 
     /// Whether there is a message to be read.
     #[must_use]
-    pub fn has_unread(&self) -> bool {
+    pub(crate) fn has_unread(&self) -> bool {
         !self.unread.is_empty()
     }
 
     /// The events of the message read last.
-    pub fn take_events(&mut self) -> Vec<mvccpb::Event> {
+    pub(crate) fn take_events(&mut self) -> Vec<mvccpb::Event> {
         std::mem::take(&mut self.events)
     }
 
     /// Draws how long reading a message takes.
-    pub fn read_delay(&mut self) -> Nanos {
+    pub(crate) fn read_delay(&mut self) -> Nanos {
         match self.generator.below(if self.slow { 500 } else { 1 }) {
             1..6 => self.generator.below(3 * SECOND),
             6 => self.generator.below(15 * SECOND),
@@ -385,12 +385,12 @@ impl WatchClient {
     }
 
     /// Whether to ask for progress on the open stream.
-    pub fn wants_progress(&mut self) -> bool {
+    pub(crate) fn wants_progress(&mut self) -> bool {
         self.generator.chance(1, 3)
     }
 
     /// Whether to talk to another member: at random, or because no watcher sees everything any more.
-    pub fn wants_to_switch(&mut self) -> bool {
+    pub(crate) fn wants_to_switch(&mut self) -> bool {
         let blind =
             self.audits && self.watchers.iter().all(|watcher| watcher.finished || !watcher.options.is_everything());
         self.generator.chance(1, 20) || blind
@@ -402,17 +402,17 @@ impl WatchClient {
     }
 
     /// Sets whether the client occasionally reads slowly.
-    pub fn set_slow(&mut self, slow: bool) {
+    pub(crate) fn set_slow(&mut self, slow: bool) {
         self.slow = slow && !self.audits;
     }
 
     /// Draws the pause before the next step.
-    pub fn think_time(&mut self) -> Nanos {
+    pub(crate) fn think_time(&mut self) -> Nanos {
         100 * MILLI + self.generator.below(2 * SECOND)
     }
 
     /// Draws one of these members.
-    pub fn pick(&mut self, members: &[usize]) -> usize {
+    pub(crate) fn pick(&mut self, members: &[usize]) -> usize {
         members[usize::try_from(self.generator.below(members.len() as u64)).expect("few members")]
     }
 
@@ -420,7 +420,7 @@ impl WatchClient {
     ///
     /// # Errors
     /// The message breaks the protocol.
-    pub fn read(&mut self, now: Nanos) -> Result<(Revision, u64), String> {
+    pub(crate) fn read(&mut self, now: Nanos) -> Result<(Revision, u64), String> {
         let Unread { message, bytes } = self.unread.pop_front().expect("there is something to read");
         let response: pb::WatchResponse = wire::message(message);
         let header = Revision(response.header.as_ref().map_or(0, |header| header.revision));
@@ -467,7 +467,7 @@ impl WatchClient {
 impl Watcher {
     /// Returns the request that creates this watcher, resuming after its last event.
     #[must_use]
-    pub fn create(&self) -> pb::WatchCreateRequest {
+    pub(crate) fn create(&self) -> pb::WatchCreateRequest {
         let (key, range_end) = wire::key_range(&self.options.range);
         let options = &self.options;
         let filters = [(options.no_put, 0), (options.no_delete, 1)];
@@ -484,7 +484,7 @@ impl Watcher {
     }
 
     /// Returns the request that recreates this watcher on a new stream.
-    pub fn reconnect(&mut self) -> pb::WatchCreateRequest {
+    pub(crate) fn reconnect(&mut self) -> pb::WatchCreateRequest {
         self.live = false;
         self.partial.clear();
         self.create()
@@ -494,7 +494,7 @@ impl Watcher {
     ///
     /// # Errors
     /// Returns an error if the bytes are not a valid create request.
-    pub fn from_create(create: Bytes) -> Result<Self, prost::DecodeError> {
+    pub(crate) fn from_create(create: Bytes) -> Result<Self, prost::DecodeError> {
         let create = pb::WatchCreateRequest::decode(create)?;
         let options = WatchOptions {
             range: wire::keys_of(create.key, create.range_end),
@@ -509,21 +509,21 @@ impl Watcher {
 
     /// Whether it has been created on the present stream, and was not canceled.
     #[must_use]
-    pub fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         self.live && !self.finished
     }
 
     /// Whether a progress notification is overdue. `newest` is the store's revision. Members send one every 5 s, and
     /// one interval later if something was in the way.
     #[must_use]
-    pub fn lacks_progress(&self, now: Nanos, newest: Revision) -> bool {
+    pub(crate) fn lacks_progress(&self, now: Nanos, newest: Revision) -> bool {
         let waits = self.from.is_some_and(|from| from > newest);
         self.options.progress_notify && self.is_live() && !waits && now > self.last_message_at + 12 * SECOND
     }
 
     /// A watcher that has received these notifications.
     #[must_use]
-    pub fn of(options: WatchOptions, told: Vec<Notification>) -> Self {
+    pub(crate) fn of(options: WatchOptions, told: Vec<Notification>) -> Self {
         Self {
             options,
             notifications: told,
@@ -546,7 +546,7 @@ impl Watcher {
     ///
     /// # Errors
     /// The response breaks the protocol.
-    pub fn receive(&mut self, response: pb::WatchResponse, header: Revision) -> Result<(), String> {
+    pub(crate) fn receive(&mut self, response: pb::WatchResponse, header: Revision) -> Result<(), String> {
         if self.finished {
             return Err(format!("a message to a canceled watcher: {response:?}"));
         }

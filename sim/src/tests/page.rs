@@ -4,13 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_sim::Scheduler::Queue;
-use quorate_sim::check::Violation;
-use quorate_sim::page::page;
-use quorate_sim::report::Recording;
-use quorate_sim::swarm::Setup;
-use quorate_sim::time::SECOND;
-use quorate_sim::timeline::{TimedEvent, TimelineEvent};
+use crate::Scheduler::Queue;
+use crate::devices::time::SECOND;
+use crate::env::timeline::{TimedEvent, TimelineEvent};
+use crate::explain::page::page;
+use crate::modes::report::Recording;
+use crate::oracles::Violation;
+use crate::plan::swarm::Setup;
 
 /// A value that tries to become markup.
 const HOSTILE: &str = "put </script><img src=x onerror=\"document.title='taken over'\"><b>bold</b> x";

@@ -1,12 +1,12 @@
 //! The clients' operations in a run can be recorded as a script, printed, parsed and replayed.
 
-use quorate_sim::Scheduler::Madsim;
-use quorate_sim::Scheduler::Queue;
-use quorate_sim::report::Recording;
-use quorate_sim::script::ActionKind;
-use quorate_sim::swarm::{Choices, Setup};
-use quorate_sim::time::SECOND;
-use quorate_sim::timeline::TimelineEvent::RequestSent;
+use crate::Scheduler::Madsim;
+use crate::Scheduler::Queue;
+use crate::devices::time::SECOND;
+use crate::env::timeline::TimelineEvent::RequestSent;
+use crate::modes::report::Recording;
+use crate::plan::script::ActionKind;
+use crate::plan::swarm::{Choices, Setup};
 
 #[test]
 #[ignore = "slow: simulates several runs"]

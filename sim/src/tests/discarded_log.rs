@@ -1,5 +1,6 @@
 //! The power fails while a member discards its log. Whichever files remain, the member must not start as a new member.
 
+use crate::devices::disk::SimDisk;
 use quorate_core::entry::{Configuration, Entry, HardState, Payload, Record, RecoveryState};
 use quorate_core::format::wal::Damage;
 use quorate_core::rng::Rng;
@@ -7,7 +8,6 @@ use quorate_core::{ClusterId, Incarnation, LogIndex, NodeId, Term};
 use quorate_member::boot::{BootError, BootOptions, BootResult, OpenedLog, discard_log, open_log};
 use quorate_member::disk::Disk as _;
 use quorate_member::wal::{Options, Wal};
-use quorate_sim::disk::SimDisk;
 
 /// Segments with few records.
 const OPTIONS: Options = Options { segment_bytes: 1_000 };

@@ -1,11 +1,11 @@
 //! A member repeatedly loses power during or soon after startup. In an ordinary run, this happens only a few times.
 
+use crate::devices::disk::SimDisk;
 use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, RecoveryState};
 use quorate_core::rng::Rng;
 use quorate_core::{ClusterId, Incarnation, LogIndex, NodeId, Term};
 use quorate_member::disk::Disk as _;
 use quorate_member::wal::{Options, Wal};
-use quorate_sim::disk::SimDisk;
 
 const OPTIONS: Options = Options { segment_bytes: 64 << 10 };
 

@@ -1,8 +1,8 @@
 //! The memory that a run needs does not grow with its duration, as long as its history is compacted.
 
-use quorate_sim::Scheduler::Queue;
-use quorate_sim::swarm::Setup;
-use quorate_sim::time::SECOND;
+use crate::Scheduler::Queue;
+use crate::devices::time::SECOND;
+use crate::plan::swarm::Setup;
 
 #[test]
 #[ignore = "slow: simulates a long run"]

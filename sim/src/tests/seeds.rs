@@ -1,11 +1,11 @@
 //! Runs a few seeds and checks all invariants. `quorate-sim --seeds` runs many more.
 
-use quorate_sim::Scheduler::Queue;
-use quorate_sim::report::Totals;
-use quorate_sim::swarm::{Classes, Setup};
-use quorate_sim::time::SECOND;
-use quorate_sim::workload::corrupt_alarm::CorruptAlarms;
-use quorate_sim::workload::extremes::Extremes;
+use crate::Scheduler::Queue;
+use crate::devices::time::SECOND;
+use crate::modes::report::Totals;
+use crate::plan::swarm::{Classes, Setup};
+use crate::plan::workload::corrupt_alarm::CorruptAlarms;
+use crate::plan::workload::extremes::Extremes;
 
 fn run_without_violation(setup: Setup) -> Totals {
     let seed = setup.seed;

@@ -1,9 +1,9 @@
 //! Clusters behind a gRPC proxy satisfy all invariants. One in five seeds of `quorate-sim --seeds` also has a proxy.
 
-use quorate_sim::Scheduler::Queue;
-use quorate_sim::report::Totals;
-use quorate_sim::swarm::Setup;
-use quorate_sim::time::SECOND;
+use crate::Scheduler::Queue;
+use crate::devices::time::SECOND;
+use crate::modes::report::Totals;
+use crate::plan::swarm::Setup;
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]

@@ -1,8 +1,8 @@
 //! A seed determines a whole run: inputs, outputs, disk operations, messages and responses, and their times.
 
-use quorate_sim::Scheduler;
-use quorate_sim::swarm::Setup;
-use quorate_sim::time::SECOND;
+use crate::Scheduler;
+use crate::devices::time::SECOND;
+use crate::plan::swarm::Setup;
 
 fn setup(seed: u64) -> Setup {
     Setup::draw(seed, Some(15 * SECOND))

@@ -1,8 +1,8 @@
 //! Healing ends every fault that a schedule file can contain, so no single fault is reported as a violation.
 
-use quorate_sim::Scheduler::Queue;
-use quorate_sim::swarm::Setup;
-use quorate_sim::time::{MILLI, SECOND};
+use crate::Scheduler::Queue;
+use crate::devices::time::{MILLI, SECOND};
+use crate::plan::swarm::Setup;
 
 fn expect_no_violation(mut setup: Setup, lines: &str) {
     setup.schedule = lines.lines().map(|line| line.parse().expect("a valid fault")).collect();
