@@ -83,7 +83,7 @@ impl Actor for Admins {
         env.trace.event(now, Kind::Client, link, rpc as u64, &bytes, || text);
         let asked = format!("{task:?}");
         let floor = oracles.membership.floor();
-        let call = CallId { client: link, call: admin.caller.start(|call| Pending { call, task, floor }) };
+        let call = CallId { client: link, call: admin.caller.start(|_| Pending { task, floor }) };
         let (member, timeout) = (admin.caller.member, admin.request_timeout());
         env.recorder.note(now, || TimelineEvent::RequestSent { client: link, call: call.call, member, text: asked });
         let token = env.identity(now, link);
@@ -102,7 +102,7 @@ impl Actor for Admins {
         let CallId { client: link, call } = call;
         let number = link - env.admin_links.start;
         let Some(pending) = self.admins[number].caller.finish(call) else { return Ok(()) };
-        let Pending { ref task, floor, .. } = pending;
+        let Pending { ref task, floor } = pending;
 
         env.trace.event(now, Kind::Client, link, call, &[], || format!("{task:?} ended with {answer:?}"));
         let text = answer.as_ref().map_or("gives up".into(), describe_answer);
@@ -162,7 +162,7 @@ impl Admins {
         oracles: &mut Oracles,
         now: Nanos,
         number: usize,
-        &Pending { ref task, floor, .. }: &Pending,
+        &Pending { ref task, floor }: &Pending,
         bytes: bytes::Bytes,
     ) -> Verdict {
         let mismatch =

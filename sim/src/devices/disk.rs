@@ -312,8 +312,8 @@ impl SimDisk {
     }
 
     /// Whether a power cut now could lose anything.
-    #[must_use]
-    pub(crate) fn is_dirty(&self) -> bool {
+    #[cfg(test)]
+    fn is_dirty(&self) -> bool {
         let state = self.0.borrow();
         !state.pending.is_empty() || state.files.values().any(|file| !file.pending.is_empty())
     }

@@ -58,7 +58,7 @@ use watches::{Outbox, WatchRequests};
 pub(crate) use watches::{WatchDecision, WatchDelivery, WatchRevocation};
 pub(crate) use work::LongTurn;
 
-pub(crate) use crate::plan::addresses::{CLUSTER, initial_member_id, machine_of_url, peer_url};
+pub(crate) use crate::plan::addresses::CLUSTER;
 
 /// Identifies a call of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,7 +13,6 @@ use quorate_core::{Blob, Revision};
 use quorate_jepsen::model::Kv;
 
 use super::{Oracle, Verdict, Violation};
-pub(crate) use crate::plan::workload::cache::CacheCounters as Counters;
 use crate::plan::workload::cache::{Cache, Step};
 
 /// Compares the steps that `cache` has taken since the last check with the history under `prefix`, and forgets them.

@@ -194,7 +194,7 @@ impl Oracles {
                     self.level.check_requested()?;
                     self.check_committed_entries(env, now, &entries)?;
                     let denied = self.reference.as_ref().map(|reference| &reference.denied_changes);
-                    self.membership.check_commit_except(&entries, denied)?;
+                    self.membership.check_commit(&entries, denied)?;
                 }
                 Committed::Snapshot(index) => self.consensus.check_snapshot_install(member, index)?,
             }

@@ -118,16 +118,12 @@ impl Membership {
         self.committed.last().map(|(_, config)| config).into_iter().chain(self.uncommitted.values().flatten())
     }
 
-    /// Checks the configuration changes in these committed entries.
+    /// Checks the configuration changes in these committed entries. `denied` has the changes that authentication denies, if
+    /// they are known.
     ///
     /// # Errors
     /// A configuration is not a valid successor of the previous one, or was not committed by its own voters.
-    pub(crate) fn check_commit(&mut self, entries: &[Entry]) -> Verdict {
-        self.check_commit_except(entries, None)
-    }
-
-    /// Does the work of [`Self::check_commit`]. `denied` has the changes that authentication denies, if they are known.
-    pub(crate) fn check_commit_except(&mut self, entries: &[Entry], denied: Option<&BTreeSet<LogIndex>>) -> Verdict {
+    pub(crate) fn check_commit(&mut self, entries: &[Entry], denied: Option<&BTreeSet<LogIndex>>) -> Verdict {
         for entry in entries {
             if entry.index != self.next {
                 continue;
@@ -583,7 +579,7 @@ mod tests {
         let mut committed = |config| {
             membership.next = LogIndex(5);
             membership.committed.clear();
-            membership.check_commit(&[entry(config)])
+            membership.check_commit(&[entry(config)], None)
         };
         committed(config(&[1, 2, 3], &[], &[])).unwrap();
         committed(config(&[1, 2], &[1, 2, 3], &[])).unwrap();

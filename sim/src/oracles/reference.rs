@@ -228,12 +228,7 @@ impl Reference {
         self.state(at).passwords.get(user)?.as_ref()
     }
 
-    /// The logical bytes of the states that members have published, from one entry through another.
-    pub(crate) fn bytes(&self, from: LogIndex, through: LogIndex) -> impl Iterator<Item = u64> {
-        self.bytes.range(from..=through).map(|(_, (bytes, _))| *bytes)
-    }
-
-    /// Like [`Reference::bytes`], with the entry of each state.
+    /// Returns the entry and the logical bytes of each state that members have published, from one entry through another.
     pub(crate) fn sizes(&self, from: LogIndex, through: LogIndex) -> impl Iterator<Item = (LogIndex, u64)> {
         let shown = (from <= through).then(|| self.bytes.range(from..=through));
         shown.into_iter().flatten().map(|(at, (bytes, _))| (*at, *bytes))

@@ -27,7 +27,7 @@ fn a_long_run_keeps_no_more_operations_than_a_short_one() {
 #[ignore = "slow: simulates long runs"]
 fn a_run_that_seldom_commits_forgets_its_lost_writes() {
     for (seed, retained_max) in [(15, 12_000), (18, 4_500)] {
-        let report = Queue.run(Setup::draw_with(seed, Some(900 * SECOND)), false);
+        let report = Queue.run(Setup::draw(seed, Some(900 * SECOND)), false);
         assert_eq!(report.violation, None, "seed {seed}");
         let totals = report.totals;
         assert!(totals.unknown > 2 * retained_max, "seed {seed} has few unknown outcomes: {totals}");

@@ -42,8 +42,6 @@ pub(crate) enum Task {
 /// A request in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct Pending {
-    /// Its number.
-    pub call: u64,
     /// The request.
     pub task: Task,
     /// The answer must show this version of the membership, or a later one.
