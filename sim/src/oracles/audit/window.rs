@@ -238,11 +238,17 @@ impl Window<'_> {
                 if is_right { Ok(()) } else { Err(format!("the log implies {alarms:?}")) }
             }
             BackgroundTask::Quotas => {
-                let (reply, limits) =
-                    (wire::message::<ListQuotasResponse>(bytes.clone()), self.reference.limits(self.applied));
-                let listed = reply.quotas.iter().map(|it| (&it.prefix[..], it.each, it.limit_bytes));
-                let is_right = listed.eq(limits.iter().map(|(scope, limit)| (&scope.prefix[..], scope.each, *limit)));
-                if is_right { Ok(()) } else { Err(format!("the log implies {limits:?}")) }
+                let reply: ListQuotasResponse = wire::message(bytes.clone());
+                let listed = || reply.quotas.iter().map(|it| (&it.prefix[..], it.each, it.limit_bytes));
+                // The list is a long read, so the member may have built it from an earlier state.
+                let is_right = self.states(self.since()).any(|at| {
+                    listed().eq(self.reference.limits(at).iter().map(|(it, limit)| (&it.prefix[..], it.each, *limit)))
+                });
+                if is_right {
+                    Ok(())
+                } else {
+                    Err(format!("the log implies {:?}", self.reference.limits(self.applied)))
+                }
             }
             BackgroundTask::Leases => {
                 let leases = self.reference.leases(self.applied);
