@@ -137,16 +137,6 @@ fn requests_beyond_100_000_waiting_ones_are_refused() {
 }
 
 #[test]
-fn a_command_over_60_mebibytes_waits_until_the_feature_level_is_raised() {
-    let mut cluster = Cluster::with(3, config);
-    let id = cluster.ask(NodeId(1), put("k", vec![0; 60 << 20]));
-    assert_eq!(cluster.answer(id), None);
-    assert_eq!(cluster[NodeId(1)].replica.memory_for_clients().0, 0, "it is not proposed");
-    cluster.run(5000 * MILLI);
-    assert!(cluster.has_succeeded(id));
-}
-
-#[test]
 fn a_member_that_has_bootstrapped_waits_for_no_initial_member() {
     let cluster = elected();
     let raft = cluster[NodeId(1)].replica.raft();

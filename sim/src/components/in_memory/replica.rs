@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_core::entry::{Recovered, RecoveryState};
+use quorate_core::entry::{FEATURE_LEVEL, Recovered, RecoveryState};
 use quorate_core::error::Error;
+use quorate_core::parallel::Sequential;
 use quorate_core::raft::eviction::{EvictedPrefix, StoredLog};
 use quorate_core::raft::{Body, Raft};
 use quorate_core::replica::io::{Input, Output, Request, Response};
@@ -66,6 +67,12 @@ struct Snapshot {
     unread: VecDeque<(Blob, Blob)>,
 }
 
+/// Loads a store that also supports the level of a future build, if `config` has one.
+fn load(member: NodeId, config: &Config, rows: &MemRows) -> Store {
+    let level = FEATURE_LEVEL.max(config.raft.feature_level_max);
+    Store::load_as(member, level, rows, &Sequential).expect("the rows are those of a store")
+}
+
 fn boot(config: &Config, log: &Recovered, log_memory_bytes: u64, store: &Store, now: Instant) -> Replica {
     let (applied, view) = (store.applied().0.max(log.start_index), store.view());
     let log = StoredLog { prefix: EvictedPrefix::new(log, log_memory_bytes), recovered: log.clone() };
@@ -76,7 +83,7 @@ fn boot(config: &Config, log: &Recovered, log_memory_bytes: u64, store: &Store, 
 impl Process {
     /// Starts a member from its durable log and the rows of its state.
     pub(crate) fn start(config: Config, log: &Recovered, rows: MemRows, now: Instant) -> Self {
-        let store = Store::load(log.identity.member, &rows).expect("the rows are those of a store");
+        let store = load(log.identity.member, &config, &rows);
         let (replica, (requests, outgoing, incoming)) = (boot(&config, log, u64::MAX, &store, now), Default::default());
         Self {
             replica,
@@ -97,7 +104,7 @@ impl Process {
     }
 
     fn replace_state(&mut self, rows: MemRows) {
-        self.store = Store::load(self.id(), &rows).expect("the rows are those of a store");
+        self.store = load(self.id(), &self.config, &rows);
         (self.rows, self.hash_error) = (rows, 0);
     }
 
