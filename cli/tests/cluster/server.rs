@@ -53,6 +53,15 @@ async fn a_dropped_member_releases_its_directory() {
     let mut server = Server::start(folder.path()).await;
     assert_eq!(run(&server.endpoint, &["put", "k", "v"]).1, "OK\n");
     server.running = None;
-    tokio::time::timeout(Duration::from_secs(30), server.resume()).await.expect("the directory is free");
+    let relaunch = async {
+        // The runtime closes the listeners a moment after the drop.
+        for socket in ["client.sock", "peer.sock"] {
+            while tokio::net::UnixStream::connect(folder.path().join(socket)).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        }
+        server.resume().await;
+    };
+    tokio::time::timeout(Duration::from_secs(60), relaunch).await.expect("the directory is free");
     assert_eq!(run(&server.endpoint, &["get", "k"]).1, "k\nv\n");
 }
