@@ -138,6 +138,7 @@ fn print_run(
     for (label, count) in report.counters() {
         writeln!(out, "  {label:<34}{count:>12}")?;
     }
+    writeln!(out, "  {:<34}{:>12}", "most operations kept", totals.retained_operations_max)?;
     writeln!(out, "  wall seconds    {seconds:.3}")?;
     for mark in Mark::ALL.iter().filter(|_| reach::COUNTED) {
         writeln!(out, "  {:<34}{:>12}  {}", mark.name(), mark.count(), mark.text())?;

@@ -160,7 +160,7 @@ impl fmt::Display for Totals {
         for (label, value) in self.labelled() {
             writeln!(f, "  {label:<28}{value:>12}")?;
         }
-        writeln!(f, "  {:<28}{:>12}", "most operations kept", self.retained_operations_max)
+        Ok(())
     }
 }
 
