@@ -53,7 +53,7 @@ async fn progress_colour_and_advice_are_for_terminals() {
     let server = Server::start(folder.path()).await;
     let put = ["put", "a", "b", "--lease=7200"];
     let (code, seen) = OnTerminal::start(quoratectl(&server.endpoint, &put)).finish();
-    assert_eq!((code, seen.contains("lease grant 7200"), seen.contains("\x1b[31m")), (1, true, true), "{seen}");
+    assert_eq!((code, seen.contains("pass --ttl 7200s"), seen.contains("\x1b[31m")), (1, true, true), "{seen}");
     let mut plain = quoratectl(&server.endpoint, &put);
     plain.env("NO_COLOR", "1");
     let (_, seen) = OnTerminal::start(plain).finish();
