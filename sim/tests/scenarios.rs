@@ -47,3 +47,24 @@ fn a_skipped_fault_is_logged_and_reported() {
     assert!(log.contains("skipped, because no member has the role: 2s kill member=learner"), "{log}");
     assert_eq!(log.lines().filter(|line| line.contains("did not happen")).count(), 2, "{log}");
 }
+
+#[test]
+#[cfg(feature = "mutants")]
+fn each_committed_scenario_passes_and_fails_with_the_mutant_of_its_bug() {
+    let bugs = [
+        ("former-cluster", "R46"),
+        ("lost-quorum", "R150"),
+        ("regranted-lease", "K23"),
+        ("renewal-before-commit", "K28"),
+        ("revoked-permission", "U24"),
+    ];
+    for (name, mutant) in bugs {
+        let path = format!("{}/scenarios/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+        let run_seed =
+            |seed: u64, more: &[&str]| run(&[&["--seed", &seed.to_string(), "--schedule", &path], more].concat());
+        let failing = (0..40).find(|seed| run_seed(*seed, &["--mutant", mutant]).0 == Some(1));
+        let seed = failing.unwrap_or_else(|| panic!("{name} passes with {mutant}"));
+        let (code, output) = run_seed(seed, &[]);
+        assert_eq!(code, Some(0), "{name}: {output}");
+    }
+}
