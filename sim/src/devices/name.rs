@@ -8,9 +8,6 @@ use quorate_core::NodeId;
 /// The members with which a test starts have the IDs from 1 to at most this number, in the order of their machines.
 const INITIAL_ID_MAX: u64 = 99;
 
-/// Maximum number of machines: links are numbered with three bits for each end.
-pub(crate) const MACHINES_MAX: usize = 8;
-
 /// Displays the member on the machine with this index by its name. Index 0 is `m1`, as in `quorate dev`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name(pub(crate) usize);

@@ -97,6 +97,9 @@ fn is_crowded_with(seed: u64, feature: &str) -> bool {
     named_stream(seed, "crowded").chance(1, 8) && named_stream(seed, feature).chance(1, 2)
 }
 
+/// Maximum number of machines: links are numbered with three bits for each end.
+pub(crate) const MACHINES_MAX: usize = 8;
+
 /// The maximum duration of a run, one day.
 const DURATION_MAX: Nanos = 86_400 * SECOND;
 

@@ -23,7 +23,8 @@ const VARIATIONS: u64 = 3;
 const AIMED_FAULTS_MAX: usize = 6;
 
 /// The settings that give the operator its number in a script.
-const OPERATOR_SETTINGS: [&str; 6] = ["clients", "watchers", "auth", "quota-bytes", "auto-compaction", "lease-bursts"];
+const OPERATOR_SETTINGS: [&str; 7] =
+    ["clients", "watchers", "auth", "quota-bytes", "prefix-quotas", "auto-compaction", "lease-bursts"];
 
 /// The lines of a scenario.
 #[derive(Clone, Debug)]

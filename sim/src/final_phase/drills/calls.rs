@@ -19,7 +19,6 @@ use quorate_member::status::Status;
 
 use super::requests::{self, Required, encoded, op};
 use super::{KEY, Next, drill_interval};
-use crate::devices::name::MACHINES_MAX;
 use crate::devices::name::{Name, names};
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
@@ -31,7 +30,7 @@ use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::addresses::peer_url;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::script::RequestKind;
-use crate::plan::swarm::{Stream, stream};
+use crate::plan::swarm::{MACHINES_MAX, Stream, stream};
 use crate::plan::wire;
 use crate::plan::workload::background_task::BackgroundTask;
 use crate::plan::workload::caller::pick;

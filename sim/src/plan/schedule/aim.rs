@@ -5,9 +5,11 @@ use std::str::FromStr;
 
 use super::file::Span;
 use super::{Fault, ScheduledFault};
-use crate::devices::name::{MACHINES_MAX, Name};
 use crate::devices::time::Nanos;
 use crate::plan::words::words;
+
+/// A file can name this many members, so that they fit into a bit mask. Only a migration has more than eight machines.
+pub(super) const MEMBERS_MAX: usize = u64::BITS as usize;
 
 words! {
     /// A way to choose a member during the run.
@@ -38,7 +40,7 @@ pub(crate) fn parse_member(word: &str) -> Option<usize> {
         Some(number) => number.parse::<usize>().ok()?.checked_sub(1)?,
         None => word.parse().ok()?,
     };
-    (member < MACHINES_MAX).then_some(member)
+    (member < MEMBERS_MAX).then_some(member)
 }
 
 impl FromStr for Target {
@@ -47,9 +49,7 @@ impl FromStr for Target {
     fn from_str(word: &str) -> Result<Self, String> {
         match parse_member(word) {
             Some(member) => Ok(Self::Member(member)),
-            None => {
-                word.parse().map(Self::Role).map_err(|error| format!("{error}, or m1 to {}", Name(MACHINES_MAX - 1)))
-            }
+            None => word.parse().map(Self::Role).map_err(|error| format!("{error}, or m1 to m7")),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
-use super::aim::{Role, Target};
+use super::aim::{MEMBERS_MAX, Role, Target};
 use super::file::{ParseError, SPAN_MAX, Span, current_name, parse_span};
 use crate::devices::name::Name;
 use crate::devices::network::LinkSelector;
@@ -88,14 +88,14 @@ impl<'a> Fields<'a> {
 fn parse_targets(name: &str, list: &str) -> Result<Vec<Target>, String> {
     match list.split(',').map(str::parse).collect::<Result<Vec<_>, _>>()? {
         targets if targets.len() > 1 && name != "member" => Err("expected one member".into()),
-        targets if targets.len() > u8::BITS as usize => Err("no cluster has so many members".into()),
+        targets if targets.len() > MEMBERS_MAX / 2 => Err("no cluster has so many members".into()),
         targets => Ok(targets),
     }
 }
 
 /// Parses the bit mask with which saved schedules name the members on one side of a partition.
 fn parse_mask(text: &str) -> Result<Vec<Target>, String> {
-    let mask = text.parse::<u8>().ok().filter(|mask| *mask > 0).ok_or("expected a bit mask from 1 to 255")?;
+    let mask = text.parse::<u32>().ok().filter(|mask| *mask > 0).ok_or("expected a bit mask of members")?;
     Ok(bits(mask.into()).map(Target::Member).collect())
 }
 

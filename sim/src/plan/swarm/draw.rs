@@ -4,9 +4,8 @@ use quorate_core::rng::Rng;
 use quorate_member::applier::Slices;
 
 use super::policies::Policies;
-use super::{Churn, Classes, Contest, ControlPlane, Knobs, Mix, Setup, Stream, is_crowded_with, stream};
+use super::{Churn, Classes, Contest, ControlPlane, Knobs, MACHINES_MAX, Mix, Setup, Stream, is_crowded_with, stream};
 use crate::devices::clock::DRIFT_PPM_MAX;
-use crate::devices::name::MACHINES_MAX;
 use crate::devices::network::{LinkSelector, Quality};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 

@@ -124,6 +124,7 @@ impl<'a> Reader<'a> {
         choices.duration = choices.duration.or(self.duration("default-duration", DURATION_MIN..=DURATION_MAX)?);
         choices.is_migration |= self.has_word("mode")?;
         choices.has_small_disks |= self.has_word("disks")?;
+        choices.has_small_disks |= !self.is_complete && self.faults().any(|it| matches!(it.fault, Fault::Bloat { .. }));
         choices.skips_fsync |= self.has_word("fsync")?;
         if choices.skips_fsync && (choices.has_small_disks || choices.is_migration) {
             return Err("a run without syncs can neither have small disks nor be a migration".into());

@@ -5,8 +5,7 @@
 use std::ops::RangeInclusive;
 
 use super::parts::Part;
-use super::{DURATION_MAX, Setup};
-use crate::devices::name::MACHINES_MAX;
+use super::{DURATION_MAX, MACHINES_MAX, Setup};
 use crate::devices::time::{MICRO, MILLI, SECOND, format_span, parse_span};
 
 /// The prefix of the name of each threshold.

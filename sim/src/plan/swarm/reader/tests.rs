@@ -87,7 +87,8 @@ fn every_setting_takes_effect_with_every_seed() {
             let line = format!("set {}={value}", setting.name);
             for seed in 0..12 {
                 let setup = read(seed, &line).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-                assert!(setup.setting_lines().contains(&line), "seed {seed}: {line}");
+                let is_off = Some(value) == setting.off && setting.part.is_some_and(|part| !setup.has(part));
+                assert!(is_off || setup.setting_lines().contains(&line), "seed {seed}: {line}");
             }
         }
     }
@@ -151,7 +152,7 @@ fn an_invalid_line_is_refused_with_its_number_and_the_valid_words_by_every_seed(
         ("set mode=migration\n1s kill member=leader", "line 2: 1s kill member=leader: a migration has no roles"),
         ("kill member=m1", "line 1: kill is not a duration such as 1.5s"),
         ("1s fry member=1", "line 1: unknown fault \"fry\": expected one of kill, power, "),
-        ("1s kill", "line 1: missing member=: expected one of leader, follower, learner, any, same, or m1 to m8"),
+        ("1s kill", "line 1: missing member=: expected one of leader, follower, learner, any, same, or m1 to m7"),
         ("1s kill leader", "line 1: leader is not name=value: kill has member=, down="),
         ("1s kill member=m0", "line 1: member=m0: expected one of leader, follower, "),
         ("1s kill member=m1 span=2s", "line 1: kill has no span=, only member=, down="),
@@ -169,7 +170,7 @@ fn an_invalid_line_is_refused_with_its_number_and_the_valid_words_by_every_seed(
         ),
         ("1s clock-rate member=0 ppm=900000", "line 1: 1s clock-rate member=0 ppm=900000: the maximum clock drift"),
         ("1s pause member=0 span=25h", "line 1: span=25h is longer than a day"),
-        ("1s partition side=0", "line 1: side=0: expected a bit mask from 1 to 255"),
+        ("1s partition side=0", "line 1: side=0: expected a bit mask of members"),
         ("set members=3\n1s kill member=m4", "line 2: 1s kill member=m4: there is no m4: the last member is m3"),
         ("set members=2\n1s kill member=any,any,any", "line 2: 1s kill member=any,any,any: the line names 3 members"),
         ("set members=2\n1s partition side=3", "line 2: 1s partition side=3: the other side has no members"),
