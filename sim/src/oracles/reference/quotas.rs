@@ -61,9 +61,9 @@ impl Reference {
     }
 }
 
-/// No simulated rule covers a key that is not text.
+/// Returns a name for `key` that has the same length. The only byte outside ASCII in the clients' keys is 0xff.
 fn text(key: &[u8]) -> String {
-    String::from_utf8_lossy(key).into_owned()
+    key.iter().map(|byte| char::from(*byte.min(&0x7f))).collect()
 }
 
 fn model_put(put: &PutRequest) -> Put {
