@@ -233,7 +233,8 @@ mod tests {
         assert_eq!(
             Levels((1..).zip(levels).collect()).refusal(&cluster),
             "cannot finalize the upgrade until every member is running and upgraded: m2 supports only feature level 4; \
-             m3 does not report its feature level (unknown service); m4 has no leader; m5 refuses connections"
+             m3 does not report its feature level (rpc error: code = Unimplemented desc = unknown service); \
+             m4 has no leader; m5 refuses connections"
         );
     }
 }

@@ -10,7 +10,7 @@ use quorate_core::request::{Member, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, Instant, NodeId, v2};
 
-use super::steps::{NANO, ONE, THREE, TWO, any_member, put, v2_command};
+use super::steps::{NANO, ONE, THREE, TWO, any_member, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command, record};
 use crate::components::in_memory::replica::{APPENDS, APPLIES, Cluster, HEARTBEATS, NOTHING, body};
@@ -97,7 +97,9 @@ pub(super) fn baseline(rng: &mut Rng) -> Outcome {
     cluster[THREE].config.raft.feature_level_max = BASELINE.next();
     cluster.restart(THREE);
     cluster.run(2 * SECOND);
-    let request = cluster.request(any_member(rng, 2), Request::Command(v2_command()));
+    let write =
+        v2::Command::Write(v2::Write { path: v2::Path::parse("/k").expect("a valid path"), ..v2::Write::default() });
+    let request = cluster.request(any_member(rng, 2), Request::Command(write.into()));
     same!("the level while a member is down", cluster[ONE].store.feature_level(), old_level);
     cluster.cut_off.clear();
     cluster.run(SECOND / 2);
