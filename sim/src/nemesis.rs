@@ -75,8 +75,11 @@ impl Nemesis {
             true => self.inject(env, oracles, now, fault.map_spans(|span| span.min(time_left))),
             false => self.inject(env, oracles, now, fault),
         };
-        let text = || if has_happened { fault.to_string() } else { format!("skipped: {fault}") };
-        env.trace.event(now, Kind::Cluster, 0, has_happened.into(), &[], text);
+        if has_happened {
+            env.trace.event(now, Kind::Cluster, 0, 1, &[], || fault.to_string());
+        } else {
+            env.note_skipped_fault(now, &fault);
+        }
         has_happened
     }
 

@@ -36,7 +36,7 @@ fn roles_name_the_members_that_have_them() {
     assert_eq!(hit(&log, "partition"), [leader], "{log}");
     assert!(powered.len() == 2 && powered[0] != powered[1] && !powered.contains(&leader), "{log}");
     assert_eq!(hit(&log, "wall-clock"), powered[..1], "{log}");
-    assert!(!log.contains("skipped") && !log.contains("did not happen"), "{log}");
+    assert!(!log.contains("skipped: ") && !log.contains("did not happen"), "{log}");
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn roles_name_the_members_that_have_them() {
 fn a_skipped_fault_is_logged_and_reported() {
     let log = log("skipped", "set members=1\nset admins=0\nset duration=9s\n1s wipe member=m1\n2s kill member=learner");
     assert!(log.contains("skipped: wipe member=m1 down=1s"), "{log}");
-    assert!(log.contains("skipped, because no member has the role: 2s kill member=learner"), "{log}");
+    assert!(log.contains("skipped: 2s kill member=learner, whose roles were not filled in time"), "{log}");
     assert_eq!(log.lines().filter(|line| line.contains("did not happen")).count(), 2, "{log}");
 }
 

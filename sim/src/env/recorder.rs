@@ -11,6 +11,7 @@ use super::Env;
 use super::member::CallId;
 use super::timeline::{TimedEvent, Timeline, TimelineEvent};
 use crate::devices::time::{MICRO, Nanos};
+use crate::devices::trace::Kind;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::script::{ActionKind, ClientAction, TokenChoice};
@@ -138,6 +139,12 @@ impl Env {
             member,
             text: script::describe(rpc, bytes),
         });
+    }
+
+    /// Adds a skipped fault to the trace and the timeline.
+    pub(crate) fn note_skipped_fault(&mut self, now: Nanos, fault: &dyn std::fmt::Display) {
+        self.trace.event(now, Kind::Cluster, 0, 0, &[], || format!("skipped: {fault}"));
+        self.recorder.note(now, || TimelineEvent::Skipped { text: fault.to_string() });
     }
 
     /// Records a client's action, if the run is recorded as a script.

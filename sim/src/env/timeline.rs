@@ -46,6 +46,8 @@ pub(crate) enum TimelineEvent {
     RequestEnded { client: usize, call: u64, text: String },
     /// A client of watches did or received something.
     Watch { client: usize, text: String },
+    /// A fault of the schedule was skipped. The text names the fault.
+    Skipped { text: String },
     /// A trial that follows the main run has failed, after these steps.
     TrialFailed { name: &'static str, steps: Vec<String> },
 }
@@ -104,7 +106,7 @@ impl Timeline {
                 | TimelineEvent::RequestSent { text, .. }
                 | TimelineEvent::RequestEnded { text, .. }
                 | TimelineEvent::Watch { text, .. } => *text = roster.rename(text),
-                TimelineEvent::Status { .. } | TimelineEvent::TrialFailed { .. } => {}
+                TimelineEvent::Status { .. } | TimelineEvent::Skipped { .. } | TimelineEvent::TrialFailed { .. } => {}
             }
         }
     }
@@ -144,6 +146,7 @@ impl Timeline {
                     (format!("client {client}"), format!("to {}: {text}: {end}", Name(*member)))
                 }
                 TimelineEvent::Watch { client, text } => (format!("watcher {client}"), text.clone()),
+                TimelineEvent::Skipped { text } => ("nemesis".into(), format!("skipped: {text}")),
                 TimelineEvent::TrialFailed { name, steps } => ("trial".into(), describe_trial(name, steps)),
                 TimelineEvent::Status { .. } | TimelineEvent::Frame { .. } | TimelineEvent::RequestEnded { .. } => {
                     continue;

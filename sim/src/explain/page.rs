@@ -119,6 +119,7 @@ fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timelin
                     requests[number].end = Some((*at, text.clone()));
                 }
             }
+            TimelineEvent::Skipped { .. } => {}
             TimelineEvent::TrialFailed { name, steps } => {
                 let text = format!("runs a trial on disks of its own: {}", describe_trial(name, steps));
                 faults.push(json!({"t": t, "source": text, "plain": null, "members": 0, "until": t, "isTrial": true}));

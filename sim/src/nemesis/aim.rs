@@ -7,7 +7,6 @@ use quorate_core::raft::Role as RaftRole;
 use quorate_core::rng::Rng;
 
 use crate::devices::time::{MILLI, Nanos, SECOND};
-use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::plan::draw::one_of;
@@ -37,13 +36,10 @@ impl Aim {
     /// Returns the faults to inject for aimed fault `number`, and schedules the next step. Returns none while the fault
     /// waits, and if it is skipped.
     pub(crate) fn take(&mut self, env: &mut Env, now: Nanos, number: usize) -> Vec<Fault> {
-        if env.is_healed {
-            return Vec::new();
-        }
         let setup = env.setup.clone();
         let aimed = &setup.aimed_faults[number];
-        let members = self.choose(env, &aimed.targets);
-        if members.is_none() && self.waited < WAIT_MAX {
+        let members = if env.is_healed { None } else { self.choose(env, &aimed.targets) };
+        if members.is_none() && !env.is_healed && self.waited < WAIT_MAX {
             self.waited += POLL_INTERVAL;
             env.events.push(now + POLL_INTERVAL, queue::SCHEDULE, Event::AimedFault(number));
             return Vec::new();
@@ -53,8 +49,7 @@ impl Aim {
         }
         (self.waited, self.previous) = (0, members.clone().unwrap_or_default());
         members.map(|members| aimed.faults(&members)).unwrap_or_else(|| {
-            env.trace
-                .event(now, Kind::Cluster, 0, 0, &[], || format!("skipped, because no member has the role: {aimed}"));
+            env.note_skipped_fault(now, &format_args!("{aimed}, whose roles were not filled in time"));
             Vec::new()
         })
     }
