@@ -106,7 +106,8 @@ class LocalCluster:
 
     def feature_level(self) -> int:
         """Returns the cluster's feature level."""
-        status = json.loads(quoratectl("--endpoints", self.members[0].url, "status", "-w", "json", succeeds=None))
+        report = quoratectl("--endpoints", self.members[0].url, "status", "-w", "json", succeeds=None)
+        (status,) = json.loads(report)["clusters"]
         pending = status.get("pending_upgrade")
         return int(pending["from"] if pending else min(member["feature_level"] for member in status["members"]))
 
