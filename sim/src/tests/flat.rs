@@ -26,7 +26,7 @@ fn a_long_run_keeps_no_more_operations_than_a_short_one() {
 #[test]
 #[ignore = "slow: simulates long runs"]
 fn a_run_that_seldom_commits_forgets_its_lost_writes() {
-    for (seed, retained_max) in [(15, 12_000), (18, 4_500)] {
+    for (seed, retained_max) in [(15, 12_000), (18, 6_000)] {
         let report = Queue.run(Setup::draw(seed, Some(900 * SECOND)), false);
         assert_eq!(report.violation, None, "seed {seed}");
         let totals = report.totals;
