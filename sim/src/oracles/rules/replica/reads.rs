@@ -40,6 +40,8 @@ pub(in crate::oracles::rules) struct Reads {
     latest: u64,
     /// The sender of this step's reply is being removed, so the member may have rejected the reply.
     unsure_reply: Option<(u64, LogIndex)>,
+    /// The sender of this step's offer is being removed, so the member may have rejected the offer.
+    unsure_offer: Option<(u64, LogIndex)>,
 }
 
 impl Reads {
@@ -62,17 +64,23 @@ impl Reads {
                 }
             }
             Input::Receive { from, message: PeerMessage::Offer { offer, read: Some(read) } }
-                if !replica.members().is_removed(from)
-                    && offer.boot_id == replica.config().boot_id
-                    && self.unanswered.contains(&read) =>
+                if offer.boot_id == replica.config().boot_id && self.unanswered.contains(&read) =>
             {
-                self.offered.entry(read).or_insert(offer.index);
-                self.confirm_offered(replica.applied_index());
+                if replica.members().is_removed(from) {
+                    self.unsure_offer = Some((read, offer.index));
+                } else {
+                    self.accept_offer(read, offer.index, replica.applied_index());
+                }
             }
             Input::Applied { ref applied, .. } => self.confirm_offered(applied.index),
             Input::Restored { index, .. } => self.confirm_offered(index),
             _ => {}
         }
+    }
+
+    fn accept_offer(&mut self, request: u64, index: LogIndex, applied: LogIndex) {
+        self.offered.entry(request).or_insert(index);
+        self.confirm_offered(applied);
     }
 
     fn confirm_offered(&mut self, applied: LogIndex) {
@@ -97,17 +105,19 @@ impl Reads {
 
     pub(super) fn observe_new_leader(&mut self) {
         self.in_flight = None;
-        if self.unsure_reply.is_some() {
+        if self.unsure_reply.or(self.unsure_offer).is_some() {
             self.reads.clear();
         }
         self.reads.values_mut().filter(|read| matches!(read, Read::Asked(_))).for_each(|read| *read = Read::Queued);
     }
 
     pub(super) fn check(&mut self, step: &Step<'_>) -> Check {
-        if let Some((request, index)) = self.unsure_reply.take()
-            && !step.sent().any(|(_, it)| *it == PeerMessage::Removed)
-        {
+        let is_accepted = |_: &(u64, LogIndex)| !step.sent().any(|(_, it)| *it == PeerMessage::Removed);
+        if let Some((request, index)) = self.unsure_reply.take().filter(is_accepted) {
             self.confirm(request, index);
+        }
+        if let Some((request, index)) = self.unsure_offer.take().filter(is_accepted) {
+            self.accept_offer(request, index, step.replica.applied_index());
         }
         if leads(step.replica) {
             self.reads.clear();
