@@ -7,6 +7,7 @@
 mod compute;
 mod decode;
 mod doctor;
+mod draft;
 mod files;
 #[cfg(test)]
 mod tests;
@@ -59,7 +60,11 @@ impl Site {
 
     /// Adds the page to `router`.
     fn serve(self: &Arc<Self>, router: Router) -> Router {
-        router.merge(files::routes(self)).merge(decode::route(self)).merge(doctor::route(self))
+        router
+            .merge(files::routes(self))
+            .merge(decode::route(self))
+            .merge(draft::route(self))
+            .merge(doctor::route(self))
     }
 }
 

@@ -25,11 +25,23 @@ impl Notation {
         Self { is_escaped: !is_plain, has_crlf }
     }
 
+    /// Returns a notation that can show both values. If their line endings differ, it escapes the carriage returns.
+    pub fn of_both(first: &[u8], second: &[u8]) -> Self {
+        let (first, second) = (Self::of(first), Self::of(second));
+        let is_escaped = first.is_escaped || second.is_escaped || first.has_crlf != second.has_crlf;
+        Self { is_escaped, has_crlf: first.has_crlf && second.has_crlf }
+    }
+
     /// Returns the notation and the text of `value`.
     pub fn open(value: &[u8]) -> (Self, String) {
         let notation = Self::of(value);
-        let show = |line| if notation.is_escaped { escape(line) } else { String::from_utf8_lossy(line).into_owned() };
-        (notation, Vec::from_iter(notation.lines(value).map(show)).join("\n"))
+        (notation, notation.show(value))
+    }
+
+    /// Returns the text of `value`, which this notation must be able to show.
+    pub(crate) fn show(self, value: &[u8]) -> String {
+        let show = |line| if self.is_escaped { escape(line) } else { String::from_utf8_lossy(line).into_owned() };
+        Vec::from_iter(self.lines(value).map(show)).join("\n")
     }
 
     /// Returns the value that `text` stands for. An editor may have saved its lines with CRLF.

@@ -6,6 +6,7 @@
 //! text has no control characters except for newlines and tabs.
 
 mod cbor;
+mod compare;
 mod decode;
 mod diff;
 mod draft;
@@ -17,6 +18,7 @@ mod tree;
 mod wire;
 mod yaml;
 
+pub use compare::{Block, Part, compare};
 pub use decode::{Decoded, Format, ManagedFields, decode, decode_start, decode_within, is_binary_object};
 pub use diff::{Line, diff};
 pub use draft::Notation;

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A computation holds this many further copies of its body, while it parses and decodes it.
 const BODY_COPIES: usize = 2;
 /// The most memory that one item takes: a field of a decoded value, or a pair of compared lines.
-const ITEM_BYTES: usize = 320;
+pub(super) const ITEM_BYTES: usize = 320;
 /// The most memory that the texts of a computation take, including its reply.
 const TEXT_BYTES_MAX: usize = 6 << 20;
 /// A computation uses at most one part in this many of the budget for large replies.

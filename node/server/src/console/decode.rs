@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::{Site, compute};
 
 /// This is enough for two values in base64.
-const BODY_BYTES_MAX: usize = 3 * VALUE_BYTES_MAX;
+pub(super) const BODY_BYTES_MAX: usize = 3 * VALUE_BYTES_MAX;
 /// The size limit of the text and of the diff in a reply. The page shows no more than that.
 const SHOWN_BYTES_MAX: usize = 256 << 10;
 /// A diff compares this many bytes of each text.

@@ -31,7 +31,9 @@ pub(super) const FILES: &[(&str, &str)] = embed![
     "decode.js",
     "deletions.js",
     "dialog.js",
+    "diff-view.js",
     "dom.js",
+    "drafts.js",
     "findings-card.js",
     "format.js",
     "index.html",
@@ -55,6 +57,7 @@ pub(super) const FILES: &[(&str, &str)] = embed![
     "permissions.js",
     "playground-view.js",
     "probe.js",
+    "quotas.js",
     "session.js",
     "summary.js",
     "survey.js",
@@ -65,10 +68,12 @@ pub(super) const FILES: &[(&str, &str)] = embed![
     "types.js",
     "usage-card.js",
     "users-view.js",
+    "value-editor.js",
     "value-view.js",
     "views.css",
     "watch.js",
     "widgets.js",
+    "writes.js",
 ];
 
 /// Allows only the page's own files. Trusted Types make the browser refuse to parse any string as HTML.

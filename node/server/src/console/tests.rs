@@ -80,6 +80,28 @@ async fn values_are_decoded_and_compared_within_limits() {
 }
 
 #[tokio::test]
+async fn drafts_are_opened_saved_and_compared() {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    use serde_json::{Value, json};
+    let draft = async |body: Value| {
+        let request = Request::post("/console/draft").body(Body::from(body.to_string())).unwrap();
+        let body = member().call(request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
+        serde_json::from_slice::<Value>(&body).unwrap()
+    };
+    let value = BASE64_STANDARD.encode(b"a\xff\r\nb\r\n");
+    let opened = draft(json!({ "open": { "value": value } })).await;
+    assert_eq!(opened, json!({ "text": "a\\xff\nb\n", "is_escaped": true, "has_crlf": true }));
+    assert_eq!(draft(json!({ "save": opened })).await["value"], value);
+
+    let compared = draft(json!({ "compare": { "before": "", "after": "YQ==" } })).await;
+    assert_eq!(compared["blocks"], json!([{ "mark": "+", "parts": [[true, "a", 0, 0, ""]] }]));
+
+    assert!(draft(json!({ "open": { "value": "?" } })).await.to_string().contains("invalid request"));
+    let large = BASE64_STANDARD.encode(vec![0_u8; 1 << 20]);
+    assert!(draft(json!({ "open": { "value": large } })).await.to_string().contains("memory budget"));
+}
+
+#[tokio::test]
 async fn stalled_uploads_do_not_delay_other_requests() {
     let post = |path, body: Body| member().call(Request::post(path).body(body).unwrap());
     let stalled = || Body::from_stream(futures_util::stream::pending::<std::io::Result<Vec<u8>>>());

@@ -1,0 +1,1 @@
+// Shows the exact difference between two values.

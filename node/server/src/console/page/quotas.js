@@ -1,0 +1,1 @@
+// Shows the quotas with their use.
