@@ -17,7 +17,7 @@ from polling import wait
 
 TMP = Path(os.environ["TMPDIR"])
 ARCHIVE = TMP / "archive"
-FLAGS = [f"--archive={ARCHIVE}", "--election-timeout=3000"]
+FLAGS = [f"--archive={ARCHIVE}", "--election-timeout=3000", "--initial-cluster-token=released"]
 OLD = [sys.argv[1], *FLAGS]
 NEW = [os.environ["QUORATE_BIN"], *FLAGS, "--archive-interval=100ms"]
 # A leader of the new build raises a lower level to this one.

@@ -24,7 +24,7 @@ MIB = 1 << 20
 STORE_MIB = 40
 # A leader of 0.4.0 would give that permission after two election timeouts.
 WAITING_SECONDS = 8
-FLAGS = ["--snapshot-count=10", "--election-timeout=3000"]
+FLAGS = ["--snapshot-count=10", "--election-timeout=3000", "--initial-cluster-token=released"]
 
 
 def put(member: Member, key: str, size: int = 1) -> None:
