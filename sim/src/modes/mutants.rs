@@ -14,7 +14,7 @@ use crate::plan::swarm::{Choices, Setup};
 mod first_seeds;
 mod ledger;
 
-pub(crate) use first_seeds::{FirstSeeds, FirstSeedsError};
+pub(crate) use first_seeds::FirstSeeds;
 pub(crate) use ledger::{Ledger, Try};
 
 /// Returns the mutant with this ID, in upper or lower case.
