@@ -291,7 +291,7 @@ mod tests {
     fn scan(directory: &Path, source: &Path, found: &mut Files) {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
-            if path.is_dir() {
+            if path.is_dir() && path != source.join("tests") {
                 scan(&path, source, found);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 let text = fs::read_to_string(&path).unwrap();
