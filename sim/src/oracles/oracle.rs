@@ -256,7 +256,7 @@ oracles! {
     /// The test of an application does not return before its faults have begun.
     Usage = "usage" in ["api/chaos/trial.rs"],
     /// Two runs of a seed have the same trace.
-    Determinism = "determinism" in ["bin/quorate-sim/results.rs"],
+    Determinism = "determinism" in ["cli/determinism.rs"],
     /// In every small run, clients see one linearizable history, and all members serve soon after the last fault.
     SmallRuns = "small-runs" in ["components/explore.rs"],
     /// After the faults and the load, a member keeps no hold, waiter, reservation, refusal or back-off.
