@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
 
+pub(crate) use self::calls::is_response_oversized;
 use self::dialler::Dialler;
 pub(crate) use self::discovery::Refusal;
 use self::discovery::Scope;

@@ -32,6 +32,14 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{Attempt, Client, Progress, basic_authorization};
 
+/// The metadata that marks the error for an oversized response. A server rejects an oversized request with the same text.
+const OVERSIZED_RESPONSE: &str = "quorate-oversized-response";
+
+/// Whether the server has executed the request, but its response exceeds `--max-recv-bytes`.
+pub(crate) fn is_response_oversized(status: &Status) -> bool {
+    status.metadata().contains_key(OVERSIZED_RESPONSE)
+}
+
 /// Translates tonic's error for an oversized response into grpc-go's. Other errors are returned unchanged.
 pub(super) fn too_long(status: Status) -> Status {
     let text = "Error, decoded message length too large: found ";
@@ -39,7 +47,10 @@ pub(super) fn too_long(status: Status) -> Status {
     match sizes {
         Some((found, limit)) => {
             let limit = limit.trim_end_matches(" bytes");
-            Status::resource_exhausted(format!("grpc: received message larger than max ({found} vs. {limit})"))
+            let text = format!("grpc: received message larger than max ({found} vs. {limit})");
+            let mut translated = Status::resource_exhausted(text);
+            translated.metadata_mut().insert(OVERSIZED_RESPONSE, tonic::metadata::MetadataValue::from_static("true"));
+            translated
         }
         None => status,
     }

@@ -10,7 +10,7 @@ use quorate_api::etcdserverpb::{
 use quorate_api::mvccpb::KeyValue;
 use tonic::{Code, Status};
 
-use crate::client::{Client, is_not_executed, may_pass};
+use crate::client::{Client, is_not_executed, is_response_oversized, may_pass};
 use crate::commands::Context;
 use crate::commands::guarded::has_revision;
 use crate::failure::{Failure, Result, status_text};
@@ -102,7 +102,8 @@ impl Unwritten {
     pub(super) fn is_unknown(&self) -> bool {
         match self {
             Self::Conflict { .. } => false,
-            Self::Failed(status) => may_pass(status) && !is_not_executed(status) || status.code() == Code::Internal,
+            Self::Failed(status) if status.code() == Code::Internal || is_response_oversized(status) => true,
+            Self::Failed(status) => may_pass(status) && !is_not_executed(status),
         }
     }
 

@@ -15,6 +15,7 @@ on_both! {
     a_put_grants_its_lease [];
     a_registration_lasts_as_long_as_its_command [];
     a_wait_that_runs_out_names_the_holder [];
+    an_oversized_response_does_not_undo_the_write [];
     ids_in_json_are_accepted [];
     json_has_exact_texts [];
 }
@@ -88,6 +89,14 @@ fn ids_in_json_are_accepted(shell: Shell) {
     assert_eq!(shell.ok("lease timetolive ffffffffffffffff"), "lease ffffffffffffffff already expired\n");
     let member = json(&shell.ok("member list -w json"))["members"][0]["ID"].as_u64().unwrap();
     assert!(shell.ok(&format!("move-leader dec:{member}")).contains(&format!("{member:x}")));
+}
+
+fn an_oversized_response_does_not_undo_the_write(shell: Shell) {
+    let long = "x".repeat(900);
+    shell.ok(&format!("put a {long}; put b {long}"));
+    shell.fails("put a new --if-revision 2 --prev-kv --max-recv-bytes=500", 12, "may or may not be applied");
+    shell.fails("put b new --ttl 10m --prev-kv --max-recv-bytes=500", 1, "larger than max");
+    assert_eq!(shell.ok("get a c"), "a\nnew\nb\nnew\n");
 }
 
 fn json_has_exact_texts(shell: Shell) {
