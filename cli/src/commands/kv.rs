@@ -10,7 +10,7 @@ use crate::commands::condition::{Condition, IF_REVISION};
 use crate::commands::definition::joined;
 use crate::commands::snapshot_keys::{self, SKIP_HASH_CHECK, SNAPSHOT, Snapshot};
 use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
-use crate::commands::{Context, del_preview};
+use crate::commands::{Context, Tool, del_preview};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::key_range::prefix_range;
@@ -101,7 +101,7 @@ pub(super) async fn get(context: &Context) -> Result<()> {
         return Err(Failure::bad_args("print-value-only is only for `--write-out=simple`"));
     }
     printer = Printer { style: crate::print::Style { value_only, ..printer.style }, ..printer };
-    let wants_text = args.bool(DECODE.name) && printer.format == Format::Json;
+    let wants_text = args.bool(DECODE.name) && printer.format == Format::Json && context.program.tool == Tool::Quoratectl;
     let decoder = if wants_text { Decoder::of_all_values(context) } else { Decoder::new(context)? };
     let mut response = if snapshot_keys::is_wanted(args)? {
         Snapshot::range(args, &request)?

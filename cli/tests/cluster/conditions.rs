@@ -149,6 +149,7 @@ fn the_name_etcdctl_has_none_of_these_forms() {
         ("del k --if-revision 3", "unknown flag"),
         ("lock l --wait 1s", "unknown flag"),
         ("lease revoke dec:1", "bad lease ID"),
+        ("get k -w json --decode", "--write-out=simple"),
         ("edit k", "unknown command"),
     ] {
         let output = quoratectl("unix://none", &Vec::from_iter(line.split(' '))).arg0("etcdctl").output().unwrap();

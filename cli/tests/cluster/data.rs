@@ -91,7 +91,7 @@ fn kubernetes_objects_are_decoded_and_compared(shell: Shell) {
     assert!(shell.ok(&format!("get {WEB} --decode")).starts_with(&format!("{WEB}\n{start}")));
     assert!(shell.ok(&format!("get {WEB} --decode --show-managed-fields")).contains("  managedFields:\n"));
     assert!(shell.ok(&format!("get {WEB} --print-value-only")).starts_with("k8s\0"));
-    shell.fails(&format!("get {WEB} --decode -w json"), 128, "--write-out=simple");
+    shell.fails(&format!("get {WEB} --decode -w fields"), 128, "--write-out=simple");
     let mut watch = Going::start(shell.0, &["watch", WEB, "--rev=2", "--decode"]);
     assert_eq!(Vec::from_iter(watch.lines.by_ref().take(3).map(Result::unwrap)), ["PUT", WEB, "apiVersion: apps/v1"]);
 
