@@ -101,8 +101,10 @@ pub(super) async fn get(context: &Context) -> Result<()> {
         return Err(Failure::bad_args("print-value-only is only for `--write-out=simple`"));
     }
     printer = Printer { style: crate::print::Style { value_only, ..printer.style }, ..printer };
-    let wants_text = args.bool(DECODE.name) && printer.format == Format::Json && context.program.tool == Tool::Quoratectl;
+    let wants_text =
+        args.bool(DECODE.name) && printer.format == Format::Json && context.program.tool == Tool::Quoratectl;
     let decoder = if wants_text { Decoder::of_all_values(context) } else { Decoder::new(context)? };
+    let has_values = !request.keys_only;
     let mut response = if snapshot_keys::is_wanted(args)? {
         Snapshot::range(args, &request)?
     } else if args.bool("stream") {
@@ -111,7 +113,7 @@ pub(super) async fn get(context: &Context) -> Result<()> {
         context.client()?.range(request).await?
     };
     if wants_text {
-        return printer.show(&RangeWithText { response, managed_fields: decoder.managed_fields });
+        return printer.show(&RangeWithText { response, has_values, managed_fields: decoder.managed_fields });
     }
     decoder.replace(&mut response.kvs, value_only);
     printer.show(&response)

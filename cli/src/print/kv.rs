@@ -129,6 +129,8 @@ impl Show for LeasedPut {
 /// The result of `get --decode` for JSON, which has texts beside the base64.
 pub(crate) struct RangeWithText {
     pub(crate) response: RangeResponse,
+    /// False for `--keys-only`, where an empty text would pass for the value.
+    pub(crate) has_values: bool,
     pub(crate) managed_fields: ManagedFields,
 }
 
@@ -142,6 +144,7 @@ impl Show for RangeWithText {
         Some(range_json(&self.response, |kv| {
             let object = kv_object(kv).some("key_text", str::from_utf8(&kv.key).ok().map(json::string));
             match str::from_utf8(&kv.value) {
+                _ if !self.has_values => object.build(),
                 Ok(text) if !is_binary_object(&kv.value) => object.raw("value_text", json::string(text)).build(),
                 _ => object.string("value_decoded", &decode(&kv.value, self.managed_fields).text).build(),
             }

@@ -103,6 +103,8 @@ fn json_has_exact_texts(shell: Shell) {
     shell.ok("put a {\"b\":\r\n1}");
     let kv = &json(&shell.ok("get a -w json --decode"))["kvs"][0];
     assert_eq!([&kv["key_text"], &kv["value_text"], &kv["value"]], ["a", "{\"b\":\r\n1}", "eyJiIjoNCjF9"]);
+    let kv = &json(&shell.ok("get a -w json --decode --keys-only"))["kvs"][0];
+    assert!(kv["key_text"] == "a" && kv["value_text"].is_null(), "{kv}");
     let pod = std::fs::File::open("../node/values/tests/samples/pod.pb").unwrap();
     assert!(quoratectl(shell.0, &["put", "pod"]).stdin(pod).output().unwrap().status.success());
     let kv = &json(&shell.ok("get pod -w json --decode"))["kvs"][0];
