@@ -70,7 +70,8 @@ class Scenario:
             return ["env", "ETCDCTL_API=2", str(self.ctl), "--endpoints", endpoints, *flags, *words[1:]]
         words += ["--dest-user=root:secret"] * (self.has_auth and words[0] == "make-mirror")
         flags = ["--command-timeout=10s", *["--user=root:secret"] * self.has_auth]
-        return [str(self.ctl), "--endpoints", endpoints, *flags, *words]
+        editor = ["env", "VISUAL=sed -i s/^/edited-/"] * (words[0] == "edit")
+        return [*editor, str(self.ctl), "--endpoints", endpoints, *flags, *words]
 
     def supports(self, line: str) -> bool:
         return self.has_v2 or not line.startswith("v2 ")

@@ -25,6 +25,8 @@ ON_EVERY_ROUTE = [
         Step("history {id}", r"^(?P<deletion>\d+)  deleted"),
         Step("diff {id} --revisions {deletion}", '^deleted  {id}  "2"'),
         Step("undo {id} --revisions {deletion} --apply", "Done: 1 restored"),
+        Step("edit {id}", "OK"),
+        Step("get {id}", "^edited-2$"),
         Step("ls after-fault", "1  after-fault"),
         Step("export after-fault --exact", r"(?s)\A(?P<export>.*yes.*keys.:1}})"),
         Step("import - --dest-prefix {id}-imported", "Done: 1 created", stdin="{export}"),
