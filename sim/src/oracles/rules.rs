@@ -41,7 +41,7 @@ const CALLS_CHECKED_EVERY: u64 = 64;
 static IS_IGNORED: AtomicBool = AtomicBool::new(false);
 
 /// Switches this oracle off for the whole process, so that a test can show what the other oracles detect.
-#[cfg(feature = "mutants")]
+#[cfg(all(test, feature = "mutants"))]
 pub(crate) fn ignore_rules() {
     IS_IGNORED.store(true, Ordering::Relaxed);
 }

@@ -21,7 +21,7 @@ use crate::api::cluster::gateway::connect_main_node;
 use crate::api::cluster::{CALLS_MAX, Cluster, nanos};
 use crate::devices::time::{MICRO, Nanos, SECOND};
 use crate::explain::page::LogLine;
-use crate::modes::report::{Recording, Report, Totals};
+use crate::modes::report::{Recording, Report};
 use crate::modes::run::report;
 use crate::oracles::panics::catch_panic;
 use crate::oracles::{Oracle, Verdict, Violation};
@@ -191,18 +191,7 @@ fn check_tested(ledger: &SharedLedger, last_error: Option<String>) -> Verdict {
 
 /// Returns the report of a run whose thread could not continue.
 fn abandoned(seed: u64, violation: Violation) -> Report {
-    Report {
-        missed_faults: Vec::new(),
-        seed,
-        hash: 0,
-        events: 0,
-        totals: Totals::default(),
-        violation: Some((violation, 0)),
-        log: None,
-        client_actions: None,
-        leader_faults: Vec::new(),
-        timeline: None,
-    }
+    Report { seed, violation: Some((violation, 0)), ..Report::default() }
 }
 
 /// The first panic of the body or of a copy's main task. madsim would print a line for each one that reaches it.
