@@ -98,7 +98,7 @@ async fn speaks_tls(config: &Config, endpoint: &str) -> bool {
 }
 
 /// Probes all endpoints concurrently. Returns the unusable endpoints in sorted order, each with its diagnosis.
-pub async fn probe_all(config: &Config) -> Vec<(String, Cause)> {
+pub(crate) async fn probe_all(config: &Config) -> Vec<(String, Cause)> {
     let mut probes = JoinSet::new();
     for endpoint in config.endpoints.clone() {
         let config = config.clone();
@@ -110,7 +110,7 @@ pub async fn probe_all(config: &Config) -> Vec<(String, Cause)> {
 }
 
 /// Returns the diagnoses of all endpoints as one line, or `None` if at least one endpoint is usable.
-pub async fn why_none(config: &Config) -> Option<String> {
+pub(crate) async fn why_none(config: &Config) -> Option<String> {
     let causes = probe_all(config).await;
     let causes = Some(causes).filter(|causes| causes.len() == config.endpoints.len())?;
     let texts: Vec<String> = causes.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}")).collect();
@@ -119,7 +119,7 @@ pub async fn why_none(config: &Config) -> Option<String> {
 
 /// Calls `tell` with a diagnosis if no endpoint is usable after one second, but only once per process. The future never
 /// completes, so run it in a `select!` next to a call that has no timeout.
-pub async fn tell_why_waiting(config: &Config, tell: impl Fn(&str)) -> Infallible {
+pub(crate) async fn tell_why_waiting(config: &Config, tell: impl Fn(&str)) -> Infallible {
     const MOMENT: Duration = Duration::from_secs(1);
     static TOLD: Once = Once::new();
     if terminal::is_enabled() && !TOLD.is_completed() {

@@ -63,9 +63,10 @@ mod watch;
 
 use std::collections::BTreeMap;
 
-pub use crate::global::{GLOBAL_FLAGS, environment};
+pub(crate) use crate::global::GLOBAL_FLAGS;
+pub use crate::global::environment;
 pub use crate::program::{Program, Tool};
-pub use definition::{Command, Section};
+pub use definition::Command;
 
 use tokio::runtime::Handle;
 
@@ -137,7 +138,7 @@ impl Context {
     ///
     /// # Errors
     /// The flags are invalid, or the login fails.
-    pub fn client_without_timeout(&self) -> Result<Client> {
+    pub(crate) fn client_without_timeout(&self) -> Result<Client> {
         let mut config = self.config()?;
         config.command_timeout = config.command_timeout.filter(|_| self.args.is_given("command-timeout"));
         authenticated(config)
@@ -170,7 +171,7 @@ impl Context {
     ///
     /// # Errors
     /// A usage error with `message` if there are arguments.
-    pub fn no_arguments(&self, message: &str) -> Result<()> {
+    pub(crate) fn no_arguments(&self, message: &str) -> Result<()> {
         if self.args.positional().is_empty() { Ok(()) } else { Err(Failure::bad_args(message)) }
     }
 
@@ -178,7 +179,7 @@ impl Context {
     ///
     /// # Errors
     /// A usage error with `message` unless there is exactly one argument.
-    pub fn only_argument(&self, message: &str) -> Result<&str> {
+    pub(crate) fn only_argument(&self, message: &str) -> Result<&str> {
         match self.args.positional() {
             [word] => Ok(word),
             _ => Err(Failure::bad_args(message)),

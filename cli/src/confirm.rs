@@ -7,13 +7,13 @@ use crate::flags::{Args, Flag};
 use crate::terminal;
 
 /// The flag that answers the question in advance. A command that calls [`ask`] must have it.
-pub const YES: Flag = Flag::bool("yes", "do not ask for confirmation").or('y');
+pub(crate) const YES: Flag = Flag::bool("yes", "do not ask for confirmation").or('y');
 
 /// The size limit of an answer.
 const ANSWER_BYTES_MAX: u64 = 4096;
 
 /// Whether [`ask`] would succeed without a question. The names etcdctl and etcdutl never ask, as etcd's tools do not.
-pub fn is_given(args: &Args) -> bool {
+pub(crate) fn is_given(args: &Args) -> bool {
     args.bool(YES.name) || !terminal::is_enabled()
 }
 

@@ -12,7 +12,7 @@ pub struct Failure {
 }
 
 /// The metadata key that marks a status from a failed login. etcdctl treats a failed login as a failed connection.
-pub const NOT_AUTHENTICATED: &str = "not-authenticated";
+pub(crate) const NOT_AUTHENTICATED: &str = "not-authenticated";
 
 /// The result of a command.
 pub type Result<T> = std::result::Result<T, Failure>;
@@ -29,12 +29,12 @@ impl Failure {
     }
 
     /// Invalid input on stdin (exit code 3).
-    pub fn invalid_input(message: impl Into<String>) -> Failure {
+    pub(crate) fn invalid_input(message: impl Into<String>) -> Failure {
         Failure { code: 3, message: Some(message.into()) }
     }
 
     /// An unsupported option or output format (exit code 4).
-    pub fn bad_feature(message: impl Into<String>) -> Failure {
+    pub(crate) fn bad_feature(message: impl Into<String>) -> Failure {
         Failure { code: 4, message: Some(message.into()) }
     }
 
@@ -44,17 +44,17 @@ impl Failure {
     }
 
     /// The condition of a write has failed, so nothing was changed (exit code 10).
-    pub fn unmet(message: impl Into<String>) -> Failure {
+    pub(crate) fn unmet(message: impl Into<String>) -> Failure {
         Failure { code: 10, message: Some(message.into()) }
     }
 
     /// Another client still holds a lock at the end of the wait (exit code 11).
-    pub fn still_locked(message: impl Into<String>) -> Failure {
+    pub(crate) fn still_locked(message: impl Into<String>) -> Failure {
         Failure { code: 11, message: Some(message.into()) }
     }
 
     /// A conditional write may or may not be applied (exit code 12).
-    pub fn unknown_outcome(message: impl Into<String>) -> Failure {
+    pub(crate) fn unknown_outcome(message: impl Into<String>) -> Failure {
         Failure { code: 12, message: Some(message.into()) }
     }
 
@@ -98,7 +98,7 @@ pub fn status_text(status: &Status) -> String {
 }
 
 /// Formats `status` as grpc-go does.
-pub fn rpc_error(status: &Status) -> String {
+pub(crate) fn rpc_error(status: &Status) -> String {
     format!("rpc error: code = {} desc = {}", code_name(status.code()), status.message())
 }
 

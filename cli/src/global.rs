@@ -19,7 +19,7 @@ use crate::terminal::is_read_on;
 use crate::{password_command, prompt};
 
 /// The flags that every command accepts.
-pub const GLOBAL_FLAGS: &[Flag] = &[
+pub(crate) const GLOBAL_FLAGS: &[Flag] = &[
     Flag::string("auth-jwt-token", "", "JWT to authenticate with, instead of a user name and password"),
     Flag::string("cacert", "", "CA bundle file for verifying server certificates"),
     Flag::string("cert", "", "TLS client certificate file"),

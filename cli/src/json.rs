@@ -18,7 +18,7 @@ impl Object {
     }
 
     /// Adds member `name`; `json` must be JSON.
-    pub fn raw(mut self, name: &str, json: impl Display) -> Object {
+    pub(crate) fn raw(mut self, name: &str, json: impl Display) -> Object {
         let comma = if self.text.is_empty() { "" } else { "," };
         self.text.push_str(&format!("{comma}{}:{json}", string(name)));
         self

@@ -11,12 +11,12 @@ use crate::json::Object;
 static DEBUG: AtomicBool = AtomicBool::new(false);
 
 /// Enables debug logs, for `--debug`.
-pub fn enable_debug() {
+pub(crate) fn enable_debug() {
     DEBUG.store(true, Ordering::Relaxed);
 }
 
 /// Whether debug logs are enabled.
-pub fn debug_enabled() -> bool {
+pub(crate) fn debug_enabled() -> bool {
     DEBUG.load(Ordering::Relaxed)
 }
 

@@ -156,7 +156,7 @@ fn for_stdout(bytes: &[u8]) -> Cow<'_, [u8]> {
 ///
 /// # Errors
 /// Writing fails for another reason.
-pub fn write_stdout(bytes: &[u8]) -> Result<()> {
+pub(crate) fn write_stdout(bytes: &[u8]) -> Result<()> {
     write_styled(&for_stdout(bytes))
 }
 

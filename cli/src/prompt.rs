@@ -75,7 +75,7 @@ pub(crate) fn ask(prompt: &str, fallback: Fallback) -> Result<String> {
 ///
 /// # Errors
 /// The password is empty, or the two entries differ.
-pub fn new_password(name: &str) -> Result<String> {
+pub(crate) fn new_password(name: &str) -> Result<String> {
     let first = password(&format!("Password of {name}: "))?;
     if first.is_empty() {
         return Err(Failure::bad_args("empty password"));

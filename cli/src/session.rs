@@ -104,7 +104,7 @@ impl Session {
 
 /// An entry in the queue for a lock or an election. The oldest entry holds the lock, or leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QueueEntry {
+pub(crate) struct QueueEntry {
     /// The entry's key.
     pub key: Bytes,
     /// The key's creation revision, which determines its position in the queue.
@@ -120,7 +120,7 @@ impl QueueEntry {
     ///
     /// # Errors
     /// The server rejects a request, or no endpoint responds before the timeout.
-    pub async fn join(client: &Client, session: &Session, name: &[u8], value: &[u8]) -> Result<QueueEntry> {
+    pub(crate) async fn join(client: &Client, session: &Session, name: &[u8], value: &[u8]) -> Result<QueueEntry> {
         let prefix = [name, b"/"].concat();
         let key = Bytes::from([&prefix, format!("{:x}", session.lease).as_bytes()].concat());
         let value = Bytes::copy_from_slice(value);
@@ -148,7 +148,7 @@ impl QueueEntry {
     ///
     /// # Errors
     /// The server rejects a request, or no endpoint responds before the timeout.
-    pub async fn wait_until_oldest(&self, client: &Arc<Client>) -> Result<()> {
+    pub(crate) async fn wait_until_oldest(&self, client: &Arc<Client>) -> Result<()> {
         loop {
             let queue = client
                 .range(RangeRequest {

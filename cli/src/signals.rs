@@ -91,14 +91,14 @@ pub(crate) fn each() -> Result<mpsc::Receiver<Received>> {
 
 /// Records SIGINT and SIGTERM instead of exiting, for synchronous code that polls for them.
 #[derive(Debug)]
-pub struct Noted(Arc<AtomicUsize>);
+pub(crate) struct Noted(Arc<AtomicUsize>);
 
 impl Noted {
     /// Installs the signal handlers.
     ///
     /// # Errors
     /// The signal handlers cannot be installed.
-    pub fn new() -> Result<Noted> {
+    pub(crate) fn new() -> Result<Noted> {
         let number = Arc::new(AtomicUsize::new(0));
         for signal in [SIGINT, SIGTERM] {
             let value = usize::try_from(signal).expect("signals have positive numbers");
@@ -109,7 +109,7 @@ impl Noted {
     }
 
     /// The most recent signal, if one has arrived.
-    pub fn signal(&self) -> Option<SignalKind> {
+    pub(crate) fn signal(&self) -> Option<SignalKind> {
         let number = i32::try_from(self.0.load(Ordering::Relaxed)).expect("it is a signal's number");
         (number > 0).then(|| SignalKind::from_raw(number))
     }

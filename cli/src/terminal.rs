@@ -20,13 +20,13 @@ pub fn is_enabled() -> bool {
 }
 
 /// Whether `stream` is a terminal and terminal features are enabled.
-pub fn is_read_on(stream: &impl IsTerminal) -> bool {
+pub(crate) fn is_read_on(stream: &impl IsTerminal) -> bool {
     is_enabled() && stream.is_terminal()
 }
 
 /// An ANSI colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Colour {
+pub(crate) enum Colour {
     /// For errors and warnings.
     Red = 31,
     /// For success.
@@ -37,13 +37,13 @@ pub enum Colour {
 
 impl Colour {
     /// Writes a line to stderr that starts with `label`, which has this colour on a terminal.
-    pub fn report(self, label: &str, message: &str) {
+    pub(crate) fn report(self, label: &str, message: &str) {
         std::eprintln!("{} {}", self.paint(label, &stderr()), escape::on_stderr(message));
     }
 
     /// Colours `text` if stdout is a terminal and colour is enabled. [`write_stdout`](crate::print::write_stdout) would
     /// escape the colour, so write the result with `try_write_styled` or `Text::styled`.
-    pub fn on_stdout(self, text: impl Display) -> String {
+    pub(crate) fn on_stdout(self, text: impl Display) -> String {
         self.paint(text, &stdout())
     }
 

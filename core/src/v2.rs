@@ -24,8 +24,9 @@ use bincode::{Decode, Encode};
 
 pub use self::auth::{Access, Auth, AuthChange, AuthError, AuthRecord, GUEST, Permissions, User};
 pub use self::error::KeyError;
-pub use self::expiry::{TICK_INTERVAL, Tick, Ticker};
-pub use self::history::{Action, EVENTS_FOR_NEW_WATCHES, EVENTS_MAX, Event};
+pub use self::expiry::{Tick, Ticker};
+pub(crate) use self::history::EVENTS_FOR_NEW_WATCHES;
+pub use self::history::{Action, EVENTS_MAX, Event};
 pub use self::keys::{Method, Statistics, Write};
 pub use self::listing::{Item, Listing};
 pub use self::node::{Expiry, NodeInfo, TTL_MAX};

@@ -198,7 +198,7 @@ impl Client {
     ///
     /// # Errors
     /// The server rejects the request, or no endpoint responds before the timeout.
-    pub async fn keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    pub(crate) async fn keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         self.call(Kind::Renewal, id, |attempt, request| async move {
             let (metadata, extensions, id) = request.into_parts();
             let message = tokio_stream::once(LeaseKeepAliveRequest { id });

@@ -14,7 +14,7 @@ impl Client {
     ///
     /// # Errors
     /// The server rejects the request, or no endpoint responds before the timeout.
-    pub async fn range_in_pieces(&self, message: RangeRequest) -> Result<RangeResponse, Status> {
+    pub(crate) async fn range_in_pieces(&self, message: RangeRequest) -> Result<RangeResponse, Status> {
         let chunk_bytes_max = self.config.max_recv_bytes;
         self.call(Kind::Read, message, |attempt, request| merge(attempt, request, chunk_bytes_max, usize::MAX)).await
     }

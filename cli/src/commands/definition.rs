@@ -193,7 +193,7 @@ pub(super) struct Group {
 
 /// A heading in the list of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Section {
+pub(crate) enum Section {
     /// Reading and writing.
     Keys,
     /// Members and their files.
@@ -208,12 +208,12 @@ pub enum Section {
 
 impl Section {
     /// All sections, in the order of the help text.
-    pub const ALL: [Section; 5] =
+    pub(crate) const ALL: [Section; 5] =
         [Section::Keys, Section::Cluster, Section::Concurrency, Section::Authentication, Section::Utility];
 
     /// The heading.
     #[must_use]
-    pub fn title(self) -> &'static str {
+    pub(crate) fn title(self) -> &'static str {
         match self {
             Section::Keys => "Key-value commands",
             Section::Cluster => "Cluster maintenance commands",

@@ -50,7 +50,7 @@ impl Program {
     }
 
     /// The names of this program's top-level commands and command groups.
-    pub fn first_words(&self) -> impl Iterator<Item = &'static str> + use<> {
+    pub(crate) fn first_words(&self) -> impl Iterator<Item = &'static str> + use<> {
         self.heads().map(Command::first_word)
     }
 
@@ -77,7 +77,7 @@ impl Program {
 
     /// The flags that all commands of this program accept.
     #[must_use]
-    pub fn global_flags(&self) -> &'static [Flag] {
+    pub(crate) fn global_flags(&self) -> &'static [Flag] {
         match self.tool {
             Tool::Etcdctl => GLOBAL_FLAGS,
             Tool::Quoratectl => crate::global::QUORATECTL_FLAGS,

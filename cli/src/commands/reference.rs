@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
+use crate::commands::definition::Section;
 use crate::commands::find::Found;
-use crate::commands::{Command, Program, Section, help};
+use crate::commands::{Command, Program, help};
 use crate::flags::{Flag, help_lines};
 
 const PAGE: &str = "../docs/reference/quoratectl-commands.md";

@@ -75,7 +75,7 @@ impl Sessions {
     /// Returns the index of the entry that opened the session of `token`, or `None` if the token is malformed. Does not
     /// check that the session exists.
     #[must_use]
-    pub fn opened_by(token: &str) -> Option<LogIndex> {
+    pub(crate) fn opened_by(token: &str) -> Option<LogIndex> {
         let (_, index) = token.split_once('.')?;
         index.parse().ok().map(LogIndex)
     }

@@ -181,7 +181,7 @@ impl LeaseExpiry {
     }
 
     /// Stops all timers, because this member is no longer the leader. (etcd: lessor.Demote)
-    pub fn demote(&mut self) {
+    pub(crate) fn demote(&mut self) {
         self.is_leading = false;
         self.expiries.clear();
         self.checkpoints.clear();
@@ -267,7 +267,7 @@ impl LeaseExpiry {
     /// the second would revoke the new lease. If the proposal was *not* appended to the log, pass the leases to
     /// [`LeaseExpiry::retry_expired`].
     #[must_use]
-    pub fn take_expired(&mut self, now: Instant, max: usize) -> Vec<LeaseId> {
+    pub(crate) fn take_expired(&mut self, now: Instant, max: usize) -> Vec<LeaseId> {
         let mut expired = Vec::new();
         while expired.len() < max
             && let Some(&(expiry, id)) = self.expiries.first()
@@ -283,7 +283,7 @@ impl LeaseExpiry {
 
     /// Reschedules expired leases whose revocation was rejected and will never take effect.
     /// [`LeaseExpiry::take_expired`] returns them again from time `retry`.
-    pub fn retry_expired(&mut self, ids: &[LeaseId], retry: Instant) {
+    pub(crate) fn retry_expired(&mut self, ids: &[LeaseId], retry: Instant) {
         for &id in ids {
             if let Some(timer) = self.leases.get_mut(&id).filter(|timer| self.is_leading && timer.is_revoking) {
                 reach!(LeaseExpiryRefused);
@@ -301,7 +301,7 @@ impl LeaseExpiry {
     /// If they cannot be proposed, call [`LeaseExpiry::checkpoints_refused`]. In either case, the next checkpoint of
     /// each lease is due one interval later.
     #[must_use]
-    pub fn take_checkpoints(&mut self, now: Instant, max: usize) -> Vec<(LeaseId, Option<Ttl>)> {
+    pub(crate) fn take_checkpoints(&mut self, now: Instant, max: usize) -> Vec<(LeaseId, Option<Ttl>)> {
         let mut taken = Vec::new();
         while taken.len() < max
             && let Some(&(at, id)) = self.checkpoints.first()
@@ -326,7 +326,7 @@ impl LeaseExpiry {
     }
 
     /// Records that these checkpoints from [`LeaseExpiry::take_checkpoints`] were not proposed.
-    pub fn checkpoints_refused(&mut self, checkpoints: &[(LeaseId, Option<Ttl>)]) {
+    pub(crate) fn checkpoints_refused(&mut self, checkpoints: &[(LeaseId, Option<Ttl>)]) {
         for (id, _) in checkpoints {
             if let Some(timer) = self.leases.get_mut(id) {
                 timer.checkpoints_pending = timer.checkpoints_pending.saturating_sub(1);

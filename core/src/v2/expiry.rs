@@ -20,7 +20,7 @@ use crate::rows::RowWrite;
 
 /// The longest time between two ticks while a node has a TTL, as in etcd. The `ttl` that clients see is up to this much
 /// too high.
-pub const TICK_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time between two ticks while a timer waits to be started. It is also the shortest time between two expiries, so
 /// a node expires up to twice this much late.

@@ -157,7 +157,7 @@ impl Kv {
     }
 
     /// Undoes all revisions above `to`, except those whose changes were discarded.
-    pub fn rewind(&mut self, to: Revision) {
+    pub(crate) fn rewind(&mut self, to: Revision) {
         while self.revision > to {
             self.ends.pop();
             let start = self.ends.last().copied().unwrap_or(0);

@@ -36,7 +36,7 @@ impl Kv {
     ///
     /// # Errors
     /// Returns the error of the first operation that cannot be executed. (etcd: checkPut, checkRange)
-    pub fn check_txn(
+    pub(crate) fn check_txn(
         &self,
         txn: &TxnRequest,
         now: Revision,

@@ -8,9 +8,9 @@ use std::fmt;
 pub use self::problem::Problem;
 
 /// The beginning of a member's description of its lack of disk space.
-pub const SHORT_OF_DISK: &str = "short of disk space";
+pub(crate) const SHORT_OF_DISK: &str = "short of disk space";
 /// The beginning of a member's description of an index that is too large.
-pub const SHORT_OF_MEMORY: &str = "short of memory";
+pub(crate) const SHORT_OF_MEMORY: &str = "short of memory";
 /// The beginning of the error of a member that has diverged.
 const DIVERGED: &str = "serves no clients, because its state";
 /// The [`Cause::kind`] of a member that is near a limit of its memory, or has reached it.
@@ -70,12 +70,12 @@ impl Cause {
     }
 
     /// Whether nothing listens at the address.
-    pub fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         [Problem::ConnectionRefused, Problem::MissingSocket].map(Self::from).contains(self)
     }
 
     /// Whether the address certainly does not lead to a client port.
-    pub fn is_wrong_address(&self) -> bool {
+    pub(crate) fn is_wrong_address(&self) -> bool {
         self.is_refusal() || [Problem::UnresolvedHost, Problem::NotClientPort].map(Self::from).contains(self)
     }
 

@@ -3,7 +3,7 @@
 /// The length of a day in seconds.
 pub const DAY: i64 = 86_400;
 /// A certificate is reported if it expires in fewer than this many days.
-pub const WARNING_DAYS: i64 = 30;
+pub(crate) const WARNING_DAYS: i64 = 30;
 
 /// The current Unix time.
 pub fn now() -> i64 {

@@ -18,4 +18,4 @@ pub mod setup;
 
 pub use self::cause::Cause;
 pub use self::cluster::{Answer, Cluster, Examined, Finding, Member, Trouble, diagnose, free_space};
-pub use self::page::{Page, Series};
+pub use self::page::Page;

@@ -19,13 +19,13 @@ impl Page {
     }
 
     /// Returns each series of the metric `name`. Malformed lines are skipped.
-    pub fn series(&self, name: &str) -> impl Iterator<Item = Series<'_>> {
+    pub(crate) fn series(&self, name: &str) -> impl Iterator<Item = Series<'_>> {
         self.text.lines().filter_map(move |line| Series::parse(line.strip_prefix(name)?))
     }
 }
 
 /// The labels and the value in one line of Prometheus's text format.
-pub struct Series<'a> {
+pub(crate) struct Series<'a> {
     labels: BTreeMap<&'a str, String>,
     /// The sample's value.
     pub value: f64,
@@ -55,7 +55,7 @@ impl<'a> Series<'a> {
     }
 
     /// Returns the value of a label. As in Prometheus, a missing label is empty.
-    pub fn label(&self, name: &str) -> &str {
+    pub(crate) fn label(&self, name: &str) -> &str {
         self.labels.get(name).map_or("", String::as_str)
     }
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::cause::{Cause, Problem};
 
 /// The [`Cause::kind`] of members that should form one cluster, but have different cluster IDs.
-pub const OTHER_CLUSTER: &str = "other-cluster";
+pub(crate) const OTHER_CLUSTER: &str = "other-cluster";
 
 /// The parsed page. Texts are empty if the member withholds them because authentication is enabled.
 #[derive(Clone, Debug, Default)]
@@ -95,7 +95,7 @@ impl Setup {
 
 impl Peer {
     /// Whether a stopped or hung peer would explain the failure.
-    pub fn may_be_down(&self) -> bool {
+    pub(crate) fn may_be_down(&self) -> bool {
         matches!(self.failure.as_deref(), Some("refused" | "timeout" | "other"))
     }
 

@@ -17,7 +17,7 @@ const FIRST_EQUAL: [Version; 3] = [Version::new(3, 5, 33), Version::new(3, 6, 14
 
 impl Version {
     /// The oldest version that Quorate follows.
-    pub const OLDEST: Self = Self::new(3, 5, 0);
+    pub(crate) const OLDEST: Self = Self::new(3, 5, 0);
 
     /// Creates a version from its three numbers.
     #[must_use]
@@ -36,7 +36,7 @@ impl Version {
     /// Returns the first release of this minor version beside which a Quorate member may vote, or `None` if Quorate
     /// cannot follow this minor version.
     #[must_use]
-    pub fn first_for_voters(self) -> Option<Self> {
+    pub(crate) fn first_for_voters(self) -> Option<Self> {
         FIRST_EQUAL.into_iter().find(|first| (first.major, first.minor) == (self.major, self.minor))
     }
 

@@ -333,7 +333,7 @@ impl<B: Backends> Applier<B> {
 
     /// Builds replies only for the proposals of the process with this boot ID. See [`Store::answer_only`].
     #[must_use]
-    pub fn answering_only(mut self, boot_id: BootId) -> Self {
+    pub(crate) fn answering_only(mut self, boot_id: BootId) -> Self {
         self.boot_id = Some(boot_id);
         self.store.answer_only(boot_id);
         self

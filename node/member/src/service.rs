@@ -99,7 +99,7 @@ pub enum WallClock {
 impl WallClock {
     /// Seconds since 1970, or 0 before.
     #[must_use]
-    pub fn unix_seconds(self) -> u64 {
+    pub(crate) fn unix_seconds(self) -> u64 {
         match self {
             Self::System => SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs()),
             Self::Simulated(seconds) => seconds,

@@ -34,14 +34,14 @@ use quorate_member::wire::Limits;
 
 pub use self::command_line::CommandLine;
 pub(crate) use self::definition::Kind;
-pub use self::help::{FLAGS_TEXT, USAGE_TEXT};
-pub use self::memory_budget::MemoryBudget;
+pub(crate) use self::help::{FLAGS_TEXT, USAGE_TEXT};
+pub(crate) use self::memory_budget::MemoryBudget;
 pub(crate) use self::memory_limit::{MemoryLimit, sizes};
 pub use self::tls::Tls;
 use crate::auth::JwtOptions;
 use crate::http::HttpOptions;
 use crate::listener::Tuning;
-pub use crate::migration::MigrationFlags;
+pub(crate) use crate::migration::MigrationFlags;
 use crate::peer::discovery::Discovery;
 use crate::telemetry::activity::audit;
 use crate::telemetry::logging::{LogFormat, LogOutput};
@@ -66,7 +66,7 @@ pub enum ClusterState {
 
 /// The type of token that users receive when they log in. (etcd: `--auth-token`)
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthToken {
+pub(crate) enum AuthToken {
     /// No tokens are issued.
     None,
     /// Simple tokens. Each identifies a session that is replicated to all members.
@@ -198,7 +198,7 @@ pub struct MemberConfig {
 }
 
 /// The default storage quota, which is the same as etcd's.
-pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
+pub(crate) const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 
 #[cfg(test)]
 mod tests;

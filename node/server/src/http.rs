@@ -22,22 +22,22 @@ use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Semaphore;
 
-pub use self::debug::DebugPages;
+pub(crate) use self::debug::DebugPages;
 pub(crate) use self::debug::profiles;
 use crate::grpc::{self, Server};
 use crate::json_gateway;
-pub use crate::listener::browser::BrowserAccess;
+pub(crate) use crate::listener::browser::BrowserAccess;
 use crate::listener::drain::DrainedBody;
 use crate::listener::fallback::get;
 use crate::listener::{CommonName, Routes, not_found};
 use crate::migration::Migration;
 
 /// The version of Quorate itself.
-pub const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Options for the plain HTTP endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HttpOptions {
+pub(crate) struct HttpOptions {
     /// Whether the API is served as JSON. (etcd: `--enable-grpc-gateway`)
     pub has_gateway: bool,
     /// The debug pages to serve.
@@ -55,7 +55,7 @@ pub(crate) fn with_grpc(server: &Arc<Server>, plain: Router) -> Routes {
 }
 
 /// Returns only the gRPC routes, for use when plain HTTP has separate listeners.
-pub fn grpc_routes(server: &Arc<Server>) -> Routes {
+pub(crate) fn grpc_routes(server: &Arc<Server>) -> Routes {
     let it = Arc::clone(server);
     // `quoratectl doctor` knows only this port, and cannot ask a member that is out of service over gRPC.
     let explain = move |request: Request| async move {
@@ -114,7 +114,7 @@ async fn refuse_certificates(State(server): State<Arc<Server>>, request: Request
 }
 
 /// Returns the metrics and health routes. (etcd: `--listen-metrics-urls`)
-pub fn metrics_router(server: &Arc<Server>) -> Router {
+pub(crate) fn metrics_router(server: &Arc<Server>) -> Router {
     let it = Arc::clone(server);
     let page = move |headers: HeaderMap| async move {
         let certificates = it.metrics.certificates.render().await;

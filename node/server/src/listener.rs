@@ -59,7 +59,8 @@ use self::ping_limit::PingLimit;
 pub(crate) use self::pulse::Pulse;
 use self::rejections::Rejections;
 use self::socket::Accepted;
-pub use self::socket::{Listener, RemoteAddress};
+pub use self::socket::Listener;
+pub(crate) use self::socket::RemoteAddress;
 use self::streams::Streams;
 pub(crate) use self::streams::{after_neighbours, has_neighbours, spawn_neighbour};
 pub(crate) use self::upgrade::Successor;
@@ -77,7 +78,7 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 /// A request extension that describes the connection on which the request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConnectionInfo {
+pub(crate) struct ConnectionInfo {
     /// The client's address.
     pub address: RemoteAddress,
     /// Whether the connection uses TLS.

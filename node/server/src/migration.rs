@@ -22,7 +22,7 @@ pub(crate) const NO_V2_WRITES: &str = "etcdserver: v2 writes are not supported u
 
 /// The flags for a migration from etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MigrationFlags {
+pub(crate) struct MigrationFlags {
     /// Whether the member waits for etcd instead of electing a Quorate leader. (`--forbid-unplanned-switch`)
     pub forbids_unplanned_switch: bool,
     /// Whether a learner serves all calls. (`--learner-serves-all`)

@@ -301,7 +301,7 @@ impl Member {
     }
 
     /// Reports that a peer has opened a stream to this member.
-    pub fn peer_connected(&self, from: NodeId) {
+    pub(crate) fn peer_connected(&self, from: NodeId) {
         self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::PeerConnected { from }))]);
     }
 
@@ -407,7 +407,7 @@ impl Member {
     }
 
     /// Calls `read` with the Raft state, between two turns of the driver.
-    pub fn with_raft<R>(&self, read: impl FnOnce(&raft::Raft) -> R) -> R {
+    pub(crate) fn with_raft<R>(&self, read: impl FnOnce(&raft::Raft) -> R) -> R {
         self.shared.driver.with(|worker| read(worker.driver.replica().raft()))
     }
 
@@ -419,7 +419,7 @@ impl Member {
     /// Returns whether the driver is meeting its deadlines. Waits for the current turn, so it blocks forever if that is
     /// stuck.
     #[must_use]
-    pub fn is_turning(&self) -> bool {
+    pub(crate) fn is_turning(&self) -> bool {
         /// The delay that is tolerated on a busy machine.
         const DELAY_MAX: Duration = Duration::from_secs(1);
         let deadline = self.shared.driver.with(|worker| worker.deadline());

@@ -287,7 +287,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The directory cannot be renamed.
-    pub fn set_kv_aside(&self) -> io::Result<Option<PathBuf>> {
+    pub(crate) fn set_kv_aside(&self) -> io::Result<Option<PathBuf>> {
         if !self.kv().exists() {
             return Ok(None);
         }
@@ -303,7 +303,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The directory cannot be read or renamed.
-    pub fn set_old_kv_aside(&self, generation: Generation) -> io::Result<Option<PathBuf>> {
+    pub(crate) fn set_old_kv_aside(&self, generation: Generation) -> io::Result<Option<PathBuf>> {
         if self.has_old_kv(generation)? { self.set_kv_aside() } else { Ok(None) }
     }
 

@@ -88,7 +88,7 @@ pub fn etcd_database(path: &Path) -> PathBuf {
 
 /// The data directory of Quorate whose applied state, `member/kv`, is at `path`.
 #[must_use]
-pub fn data_dir_of_state(path: &Path) -> Option<PathBuf> {
+pub(crate) fn data_dir_of_state(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok().filter(|path| path.ends_with("member/kv"))?;
     path.ancestors().nth(2).filter(|data_dir| is_quorate(data_dir)).map(Path::to_owned)
 }

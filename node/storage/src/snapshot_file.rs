@@ -72,7 +72,7 @@ impl DiskFile {
     ///
     /// # Errors
     /// The file cannot be read, or another process is using it.
-    pub fn open_alone(path: &Path) -> Result<Self, FileError> {
+    pub(crate) fn open_alone(path: &Path) -> Result<Self, FileError> {
         Self::lock(path, FlockOperation::NonBlockingLockExclusive)
     }
 

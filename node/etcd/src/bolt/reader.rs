@@ -115,7 +115,7 @@ struct Meta {
 
 impl<S: Source> Reader<S> {
     /// How much of the file has ever held data.
-    pub fn bytes_used(&self) -> u64 {
+    pub(crate) fn bytes_used(&self) -> u64 {
         self.pages * self.page_bytes
     }
 

@@ -43,7 +43,7 @@ pub mod path {
     /// Returns the member records.
     pub const MEMBERS: &str = "/members";
     /// Returns the hash of the history.
-    pub const HASH_KV: &str = "/members/hashkv";
+    pub(crate) const HASH_KV: &str = "/members/hashkv";
     /// Returns whether a downgrade is in progress.
     pub const DOWNGRADE: &str = "/downgrade/enabled";
     /// Renews a lease.

@@ -64,7 +64,7 @@ impl Majority {
     /// A mixed majority does not wait because of a version. Its Quorate members have already ignored that version in an
     /// offline migration, which must end once a majority runs Quorate.
     #[must_use]
-    pub fn waits_for(self, obstacle: &Obstacle) -> bool {
+    pub(crate) fn waits_for(self, obstacle: &Obstacle) -> bool {
         match self {
             Self::OfEtcd => true,
             Self::Mixed => matches!(obstacle, Obstacle::Downgrade | Obstacle::V2Data),

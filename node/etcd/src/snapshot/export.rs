@@ -131,7 +131,7 @@ impl<R: Rows> Export<R> {
 
     /// Returns the next piece, and reads ahead in large windows that are charged to `client`. The previous piece is hashed
     /// meanwhile, because SHA-256 is slow on a CPU without instructions for it.
-    pub fn next_piece_within(
+    pub(crate) fn next_piece_within(
         &mut self,
         budget: &Budget,
         client: &Client,

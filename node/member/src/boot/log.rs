@@ -39,7 +39,7 @@ pub struct BootOptions {
 impl BootOptions {
     /// Returns these options with the cluster and member IDs of `identity`.
     #[must_use]
-    pub fn with_identity(&self, identity: &Identity) -> Self {
+    pub(crate) fn with_identity(&self, identity: &Identity) -> Self {
         Self { cluster: identity.cluster, member: identity.member, ..self.clone() }
     }
 

@@ -40,7 +40,7 @@ impl Namespace {
     }
 
     /// Adds the prefix to a client's range.
-    pub fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) {
+    pub(crate) fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) {
         if self.is_empty() || key.is_empty() {
             return;
         }
@@ -54,7 +54,7 @@ impl Namespace {
     }
 
     /// Removes the prefix from a key that a member returned.
-    pub fn leave_key(&self, key: &mut Bytes) {
+    pub(crate) fn leave_key(&self, key: &mut Bytes) {
         if !self.is_empty() && key.starts_with(&self.0) {
             *key = key.slice(self.0.len()..);
         }

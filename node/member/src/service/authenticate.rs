@@ -19,7 +19,7 @@ use crate::status::Status;
 
 /// The gRPC path of `Authenticate`. It is not a [`Method`](super::Method), because it compares a password halfway
 /// through.
-pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+pub(crate) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 /// The state of one `Authenticate` call.
 pub struct AuthenticateCall {

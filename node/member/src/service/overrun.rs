@@ -20,7 +20,7 @@ pub const UPDATE_FACTOR: u64 = 2;
 pub const REFUSAL: &str = "prefix quota exceeded";
 
 /// Kubernetes writes a revision to this key before it compacts up to that revision, and skips the compaction if the write fails.
-pub const COMPACTOR_KEY: &str = "compact_rev_key";
+pub(crate) const COMPACTOR_KEY: &str = "compact_rev_key";
 
 /// The room that a full quota leaves for [`COMPACTOR_KEY`]. It holds hundreds of revisions, and each compaction frees them.
 const COMPACTOR_BYTES: u64 = 32 << 10;

@@ -6,7 +6,7 @@ use super::definition::Flag;
 use super::table::GROUPS;
 
 /// The usage summary. The server prints it to stderr for `--help`, and after a command line that it cannot parse.
-pub const USAGE_TEXT: &str = "Usage:
+pub(crate) const USAGE_TEXT: &str = "Usage:
 
   quorate [flags]
     Start a Quorate member, which serves etcd's clients.
@@ -28,7 +28,7 @@ pub const USAGE_TEXT: &str = "Usage:
 ";
 
 /// All flags with their defaults, types and descriptions. `--help` prints this text to stdout.
-pub const FLAGS_TEXT: &str = {
+pub(crate) const FLAGS_TEXT: &str = {
     // The first pass measures the text, and the second writes it.
     const TEXT: Text<{ Text::<0>::render().len }> = Text::render();
     match str::from_utf8(&TEXT.bytes) {

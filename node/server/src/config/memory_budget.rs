@@ -9,7 +9,7 @@ use super::memory_limit::limits_of;
 
 /// The size of a member's memory budget. The default depends on the machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemoryBudget(pub(crate) Option<u64>);
+pub(crate) struct MemoryBudget(pub(crate) Option<u64>);
 
 impl MemoryBudget {
     pub(super) fn from_flags(flags: &Flags) -> Self {
@@ -29,7 +29,7 @@ impl MemoryBudget {
     /// Returns the configured size, or else a quarter of the memory that the process may use. A process
     /// survives a moment above `memory.high`, so the default can reach half of that limit.
     #[must_use]
-    pub fn bytes(self) -> u64 {
+    pub(crate) fn bytes(self) -> u64 {
         limits_of(Memory::of_process()).budget_bytes(self.0)
     }
 }

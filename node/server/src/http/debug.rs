@@ -19,7 +19,7 @@ use crate::listener::fallback::{get, plain_text};
 
 /// Selects the optional debug pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DebugPages {
+pub(crate) struct DebugPages {
     /// Whether `/debug/pprof` is served. (etcd: `--enable-pprof`, or log level debug)
     pub has_profiles: bool,
     /// Whether `/debug/requests` and `/debug/events` are served. (etcd: log level debug)

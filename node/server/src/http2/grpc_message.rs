@@ -18,7 +18,7 @@ pub fn framed(message: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the length of the message that `data` begins with, if its prefix is complete.
-pub fn stated_length(data: &[u8]) -> Option<usize> {
+pub(crate) fn stated_length(data: &[u8]) -> Option<usize> {
     let &[_, length @ ..] = data.first_chunk::<PREFIX_BYTES>()?;
     Some(u32::from_be_bytes(length) as usize)
 }
@@ -45,7 +45,7 @@ pub struct Boundaries {
 impl Boundaries {
     /// Advances `data` to the end of the next prefix, and returns the length in that prefix. Returns `None` once all of
     /// `data` is consumed.
-    pub fn next_length(&mut self, data: &mut &[u8]) -> Option<usize> {
+    pub(crate) fn next_length(&mut self, data: &mut &[u8]) -> Option<usize> {
         let skipped = self.missing_bytes.min(data.len());
         self.missing_bytes -= skipped;
         *data = &data[skipped..];
@@ -63,7 +63,7 @@ impl Boundaries {
     }
 
     /// Returns the number of bytes that the current message still lacks.
-    pub fn missing_bytes(&self) -> usize {
+    pub(crate) fn missing_bytes(&self) -> usize {
         self.missing_bytes
     }
 

@@ -37,7 +37,7 @@ const CORS_HEADERS: [(HeaderName, &str); 4] = [
 
 /// The origins and host names that the operator has listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BrowserAccess {
+pub(crate) struct BrowserAccess {
     /// Origins of the pages that may call this server. `*` allows all. (etcd: `--cors`)
     pub origins: Vec<String>,
     /// Host names that requests without TLS may use for this server. `*` allows all, but not for browsers.

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 /// The address of a connected client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RemoteAddress {
+pub(crate) enum RemoteAddress {
     /// A TCP address.
     Tcp(SocketAddr),
     /// A local client on a Unix socket.

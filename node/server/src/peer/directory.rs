@@ -369,7 +369,7 @@ impl Directory {
     }
 
     /// Records that this member was removed from the cluster.
-    pub fn note_own_removal(&self) {
+    pub(crate) fn note_own_removal(&self) {
         if !self.is_removed.send_replace(true) {
             warn!(error = REMOVED, "server error");
         }

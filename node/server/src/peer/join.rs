@@ -99,7 +99,7 @@ pub async fn active_configs(
 }
 
 /// Returns whether the other members that answer with an intact log form a majority of each active configuration.
-pub async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> bool {
+pub(crate) async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> bool {
     let mut sound = Vec::new();
     for (id, urls) in &joined.others {
         for url in urls {

@@ -32,7 +32,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::background::Background;
-pub use self::output::LogOutput;
+pub(crate) use self::output::LogOutput;
 use self::output::Outputs;
 use self::readable::Readable;
 pub use self::rotation::Rotation;
@@ -41,7 +41,7 @@ use crate::terminal::{escape_json, is_read_by_person};
 /// The format of log lines. (etcd: `--log-format`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum LogFormat {
+pub(crate) enum LogFormat {
     Json,
     Console,
 }

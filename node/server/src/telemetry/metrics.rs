@@ -371,7 +371,7 @@ impl Metrics {
 
     /// Returns the metrics of the method at `path`, or `None` if the method is not measured.
     #[must_use]
-    pub fn find_method(&self, path: &str) -> Option<&Arc<MethodMetrics>> {
+    pub(crate) fn find_method(&self, path: &str) -> Option<&Arc<MethodMetrics>> {
         self.methods.get(path)
     }
 

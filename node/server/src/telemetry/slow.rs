@@ -15,7 +15,7 @@ pub struct SlowLimits {
 /// A log sync that takes longer than this is logged.
 pub const SYNC_MAX: Duration = Duration::from_secs(1);
 /// A read index request that takes longer than this is logged.
-pub const READ_INDEX_MAX: Duration = Duration::from_millis(500);
+pub(crate) const READ_INDEX_MAX: Duration = Duration::from_millis(500);
 
 /// Rate-limits one kind of log line, because a stalled disk makes thousands of requests slow at once.
 #[derive(Debug, Default)]

@@ -210,7 +210,7 @@ impl Stream {
 
     /// Whether a reply is waiting for the connection.
     #[must_use]
-    pub fn has_replies(&self) -> bool {
+    pub(crate) fn has_replies(&self) -> bool {
         !self.replies.is_empty()
     }
 

@@ -13,7 +13,7 @@ use super::rotation::{RotatingFile, Rotation};
 
 /// A destination for log lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LogOutput {
+pub(crate) enum LogOutput {
     /// Standard error.
     Stderr,
     /// Standard output.
@@ -32,7 +32,7 @@ impl LogOutput {
     ///
     /// # Errors
     /// Returns etcd's error message if the outputs conflict or the rotation settings are invalid.
-    pub fn parse(outputs: &[String], rotation: Option<&str>) -> Result<Vec<Self>, String> {
+    pub(crate) fn parse(outputs: &[String], rotation: Option<&str>) -> Result<Vec<Self>, String> {
         if let [_, _, ..] = outputs
             && let Some(alone) = outputs.iter().find(|it| ["default", "systemd/journal"].contains(&it.as_str()))
         {
