@@ -128,8 +128,8 @@ fn a_signal_reaches_the_program_which_keeps_the_lock_until_it_ends() {
             let [got, end] = ["got", "end"].map(|name| folder.path().join(name));
             let quoted = |path: &Path| format!("'{}'", path.display());
             let program = format!(
-                "trap \"echo yes >{}\" TERM INT; echo locked; \
-                 for _ in $(seq 600); do [ -e {} ] && exit 7; sleep 0.1; done",
+                "trap \"echo yes >{}\" TERM INT; steps=$(seq 600); echo locked; \
+                 for _ in $steps; do [ -e {} ] && exit 7; sleep 0.1; done",
                 quoted(&got),
                 quoted(&end)
             );
