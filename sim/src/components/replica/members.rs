@@ -133,7 +133,8 @@ pub(super) fn upgrade(rng: &mut Rng) -> Outcome {
 
     let raise = Command::RaiseFeatureLevel(new_level);
     let request = cluster.request(any_member(rng, 3), Request::Command(raise.clone().into()));
-    cluster.run(SECOND / 5);
+    // One round of heartbeats confirms the level, and a follower may learn of the commit only with a further round.
+    cluster.run(SECOND / 2);
     same!("a request that needs the level", cluster.outcome(request), Some(Ok(())));
     same!("the raises", cluster.commands(ONE).filter(|it| *it == raise).count(), 1);
     Ok(())
