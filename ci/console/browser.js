@@ -59,9 +59,9 @@ export function see(page, selector, text) {
 }
 
 /** Clicks the button with this accessible name. If dialogs are open, the button must be in the topmost one. */
-export async function press(page, name) {
-  const dialogs = page.locator('dialog');
-  await ((await dialogs.count()) ? dialogs.last() : page).getByRole('button', { name, exact: true }).click();
+export function press(page, name) {
+  const topmost = page.locator('body:not(:has(dialog)), dialog:last-of-type');
+  return topmost.getByRole('button', { name, exact: true }).click();
 }
 
 /** Submits the login form. */

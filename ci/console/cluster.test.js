@@ -29,13 +29,13 @@ test('the page shows members, load, alarms and failures', async (t) => {
     const { header } = await members[2].call('maintenance/alarm');
     await members[0].call('maintenance/alarm', { action: 'ACTIVATE', alarm: 'NOSPACE', memberID: header.member_id });
     await see(page, '.notice', 'NOSPACE alarm on c');
-    await see(page, '.usage tr', /^<i>\/12.02 KiB0 B$/);
+    await see(page, '.usage tr', /^<i>\/12.1 kB0 B$/);
     await members[0].call('kv/deleterange', { key: btoa('<i>/large') });
     await press(page, 'Refresh');
-    await see(page, '.usage tr', /^<i>\/00 B2.1 KiB$/);
+    await see(page, '.usage tr', /^<i>\/00 B2.1 kB$/);
     await members[0].call('quorate/quota/set', { prefix: btoa('<i>/'), limit_bytes: 8192 });
     await press(page, 'Refresh');
-    await see(page, '.usage tr', /^<i>\/00 B2.1 KiB8 KiB$/);
+    await see(page, '.usage tr', /^<i>\/00 B2.1 kB8.2 kB$/);
     await checkAccessibility(page);
     await members[0].call('maintenance/alarm', { action: 'DEACTIVATE', alarm: 'NOSPACE', memberID: header.member_id });
 

@@ -32,15 +32,16 @@ test('keys and values that contain HTML are shown as text', async () => {
 
 test('control characters in a value are shown as escapes, and survive an edit', async () => {
   const [value, shown] = ['pay\x9b\u202e001', 'pay\\u009b\\u202e001'];
+  const escaped = 'pay\\xc2\\x9b\\xe2\\x80\\xae001';
   await keys({ prefix: 'bidi/' }, async (page) => {
     await see(page, '.badge', 'Live');
     await member.put('bidi/key', value);
     await page.locator('.listing .key a').click();
     for (const place of ['.changes', '.value pre', '.versions']) await see(page, place, shown);
     await press(page, 'Edit');
-    assert.equal(await page.locator('textarea').inputValue(), base64(value));
+    assert.equal(await page.locator('textarea').inputValue(), escaped);
     await press(page, 'Review');
-    await see(page, 'dialog', shown);
+    await see(page, 'dialog', 'The values are identical');
     assert.doesNotMatch(await page.content(), /[\x9b\u202e]/);
     await press(page, 'Replace');
     await see(page, '.versions', 'v2');
@@ -111,14 +112,14 @@ test('an edit keeps the lease, and does not overwrite a concurrent change', asyn
     await page.locator('textarea').fill('mine');
     await checkAccessibility(page);
     await press(page, 'Review');
+    await see(page, 'dialog', 'The key keeps its lease');
     await member.put('leased', 'theirs', { lease });
     await press(page, 'Replace');
-    await see(page, 'dialog', 'Nothing was written: the key has changed');
-    await press(page, 'Cancel');
-    await see(page, '.value pre', 'theirs');
-    for (const action of ['Cancel', 'Edit', 'Review', 'Replace']) await press(page, action);
+    await see(page, 'dialog', 'The key has changed since you opened it');
+    assert.equal(await stored('leased'), 'theirs');
+    await press(page, 'Overwrite');
     await see(page, '.versions', 'v3');
-    assert.deepEqual([await stored('leased'), (await member.get('leased')).lease], ['theirs', lease]);
+    assert.deepEqual([await stored('leased'), (await member.get('leased')).lease], ['mine', lease]);
   });
 });
 
@@ -240,8 +241,6 @@ test('each user sees only what their roles allow', async () => {
     await page.locator('.listing a', { hasText: 'color' }).click();
     await page.reload();
     await see(page, '.value pre', 'blue');
-    for (const action of ['Delete', 'Delete']) await press(page, action);
-    await see(page, 'dialog', 'Nothing was written: permission denied');
     const { token } = await member.call('auth/authenticate', { name: 'root', password: 'pw' });
     await member.call('auth/user/changepw', { name: '<i>reader', password: 'new' }, token);
     await see(page, '.login', 'Your session has ended');

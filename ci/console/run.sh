@@ -9,7 +9,7 @@
 # Variables: QUORATE           the server to test (default: build target/debug/quorate)
 #            QUORATECTL        the client whose findings the page must show (default: build target/debug/quoratectl)
 #            CONSOLE_KEYS      the number of keys for the paging test (default: 5000)
-#            CONSOLE_SCREENSHOTS  a directory in which the tests of decoded values save screenshots
+#            CONSOLE_SCREENSHOTS  a directory in which some tests save screenshots
 #            CONSOLE_SOURCE=1  load the page from the source directory, so that a change needs no new build
 # The script installs its npm packages under target/. Linting needs Node.js 18.18 or newer, which Debian 12 has.
 # The browser tests need Node.js 20 or newer, and Chromium.
@@ -55,7 +55,7 @@ with_server() {
 
 browser_tests() {
   local file status=0
-  for file in keys values cluster findings leases playground; do
+  for file in keys values editing refresh cluster findings leases playground; do
     with_server --test-reporter=spec --test-name-pattern="${1:-.}" "$tools/$file.test.js" || status=1
   done
   return "$status"

@@ -73,6 +73,7 @@ await visit(
     await page.goto(`${dev.console}#/keys?prefix=/app/&key=/app/config`);
     await see(page, '.facts', 'Version');
     await press(page, 'Edit');
+    await see(page, 'dialog', 'Edit key');
     await save(page, 'edit');
   },
   { viewport: { width: 1200, height: 760 } },

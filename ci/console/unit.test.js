@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { escapeControls, escapeKey, fromText, parseKey, prefixRange, preview } from './page/bytes.js';
-import { hexId, integer } from './page/format.js';
+import { hexId, integer, size } from './page/format.js';
 import { addRates, noHistograms, parseMetrics, quantile, total } from './page/metrics.js';
 import { summarize } from './page/summary.js';
 
@@ -37,6 +37,11 @@ test('a preview that is cut inside a character is still text', () => {
 test('64-bit numbers keep all digits', () => {
   assert.equal(hexId('18446744073709551615'), 'ffffffffffffffff');
   assert.equal(integer('9007199254740993'), '9,007,199,254,740,993');
+});
+
+test('sizes have the units and digits of quoratectl', () => {
+  const sizes = [0, 999, 1000, 9949, 9950, 150_000, 999_999, 2 ** 31].map(size);
+  assert.deepEqual(sizes, ['0 B', '999 B', '1.0 kB', '9.9 kB', '10 kB', '150 kB', '1000 kB', '2.1 GB']);
 });
 
 test('rates and percentiles come from the growth of the buckets, and a restart yields none', () => {

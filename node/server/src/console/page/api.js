@@ -5,7 +5,17 @@ import { session } from './session.js';
 /** @import {Replies} from './types.js' */
 
 /** The gRPC codes that the page distinguishes. */
-export const Code = { unknown: 2, deadline: 4, denied: 7, outOfRange: 11, unavailable: 14, unauthenticated: 16 };
+export const Code = {
+  canceled: 1,
+  unknown: 2,
+  deadline: 4,
+  notFound: 5,
+  denied: 7,
+  outOfRange: 11,
+  internal: 13,
+  unavailable: 14,
+  unauthenticated: 16,
+};
 
 /** The URL of the server that serves the page, without the final slash. It has a path only behind a reverse proxy. */
 export const ROOT = new URL('..', location.href).href.slice(0, -1);
@@ -30,9 +40,9 @@ export class ApiError extends Error {
     return this.code === Code.unauthenticated || messages.includes(this.message);
   }
 
-  /** Whether a write that failed with this error may still be applied. */
+  /** Whether a write that failed with this error may still be applied. An error page of a proxy has the code `unknown`. */
   get isIndefinite() {
-    return this.code === Code.deadline || this.code === Code.unavailable;
+    return [Code.canceled, Code.unknown, Code.deadline, Code.internal, Code.unavailable].includes(this.code);
   }
 
   /**

@@ -17,7 +17,8 @@ const RENDER_MS = 300;
  * Fills `element` with the changes that happen until `signal` fires.
  * @param {HTMLElement} element
  * @param {Bytes} prefix
- * @param {(revision: bigint) => void} changed Called with each revision at which keys may have changed.
+ * @param {(revision?: bigint) => void} changed Called with each revision at which keys may have changed, and without
+ *   one if the watch has failed.
  * @param {AbortSignal} signal
  */
 export function changeFeed(element, prefix, changed, signal) {
@@ -48,7 +49,10 @@ export function changeFeed(element, prefix, changed, signal) {
         if (events.at(-1) !== 'gap') events.push('gap');
         setState({ label: 'Skipping ahead', tone: 'warn' });
       },
-      failed: (error) => setState({ label: 'Not connected', tone: 'bad', problem: error.message }),
+      failed(error) {
+        setState({ label: 'Not connected', tone: 'bad', problem: error.message });
+        changed();
+      },
     },
     signal,
   );

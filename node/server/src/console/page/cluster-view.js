@@ -1,12 +1,13 @@
-// The Cluster page: health, alarms, findings, members, charts and the largest prefixes.
+// The Cluster page: health, alarms, findings, members, charts, quotas and the largest prefixes.
 
 import { createChart } from './chart.js';
 import { h, patch } from './dom.js';
 import { findingsCard } from './findings-card.js';
 import { hexId, integer, latency, plural, rate, size } from './format.js';
 import { quantile, total } from './metrics.js';
+import { quotaCard } from './quotas.js';
 import { usageCard } from './usage-card.js';
-import { ROLES, badge, card, empty, notice } from './widgets.js';
+import { ROLES, badge, button, card, empty, notice } from './widgets.js';
 
 /** @import {Child} from './dom.js' */
 /** @import {Monitor} from './monitor.js' */
@@ -65,13 +66,15 @@ export function clusterView(monitor, signal) {
     patch(members, cluster ? memberTable(cluster) : card('Members', false, empty('The members are not known yet')));
     charts.forEach((chart) => chart.update(monitor.points));
   }, signal);
-  const heading = h('div', { class: 'heading' }, h('h1', {}, 'Cluster'), subtitle);
+  const [findings, quotas, usage] = [findingsCard(monitor, signal), quotaCard(signal), usageCard(monitor, signal)];
+  const refresh = () => [findings, quotas, usage].forEach((it) => it.reload());
+  const heading = h('div', { class: 'heading' }, h('h1', {}, 'Cluster'), subtitle, button('Refresh', refresh));
   const chartRow = h(
     'div',
     { class: 'charts' },
     charts.map((chart) => chart.element),
   );
-  const cards = [findingsCard(monitor, signal), members, chartRow, usageCard(monitor, signal)];
+  const cards = [findings.element, members, chartRow, quotas.element, usage.element];
   return { element: h('div', { class: 'stack' }, heading, overview, cards) };
 }
 

@@ -13,7 +13,7 @@ import { session } from './session.js';
  * @property {boolean} is_cut Whether the end of the text or of the diff is missing.
  */
 
-const TIMEOUT_MS = 10_000;
+const TIMEOUT_MS = 30_000;
 
 /**
  * Decodes `value`, or compares it with `before`. Both are in base64.
@@ -21,10 +21,20 @@ const TIMEOUT_MS = 10_000;
  * @param {AbortSignal} closed
  * @returns {Promise<Decoded>}
  */
-export async function decode(body, closed) {
+export function decode(body, closed) {
+  return compute('decode', body, closed);
+}
+
+/**
+ * Calls a route that computes its reply from `body`.
+ * @param {'decode' | 'draft'} route
+ * @param {object} body
+ * @param {AbortSignal} closed
+ */
+export async function compute(route, body, closed) {
   const signal = AbortSignal.any([closed, AbortSignal.timeout(TIMEOUT_MS)]);
   try {
-    const response = await request(`${ROOT}/console/decode`, {
+    const response = await request(`${ROOT}/console/${route}`, {
       method: 'POST',
       headers: session.login ? { authorization: session.login.token } : undefined,
       body: JSON.stringify(body),

@@ -11,17 +11,27 @@ import { button, notice } from './widgets.js';
  * @param {string} options.title
  * @param {Child[]} options.content
  * @param {string} options.action The label of the button that submits.
+ * @param {string} [options.dismissal] The label of the button that closes the dialog.
  * @param {boolean} [options.isDangerous]
+ * @param {boolean} [options.isWide]
  * @param {() => Promise<boolean | void>} [options.submit] The dialog stays open if this returns false or throws. It
  *   shows the message of the error.
  * @returns {Promise<boolean>}
  */
-export function showDialog({ title, content, action, isDangerous = false, submit }) {
+export function showDialog({
+  title,
+  content,
+  action,
+  dismissal = 'Cancel',
+  isDangerous = false,
+  isWide = false,
+  submit,
+}) {
   const problem = h('div', { role: 'alert' });
-  const cancel = button('Cancel', () => dialog.close());
+  const cancel = button(dismissal, () => dialog.close());
   const confirm = h('button', { class: isDangerous ? 'primary danger' : 'primary' }, action);
   const form = h('form', {}, h('h2', {}, title), content, problem, h('div', { class: 'actions' }, cancel, confirm));
-  const dialog = h('dialog', { 'aria-label': title }, form);
+  const dialog = h('dialog', { 'aria-label': title, class: isWide && 'wide' }, form);
   let isSubmitting = false;
   const setSubmitting = (/** @type {boolean} */ value) => {
     isSubmitting = value;

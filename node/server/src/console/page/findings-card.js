@@ -75,7 +75,7 @@ export function findingsCard(monitor, signal) {
     const pause = state() === checkedState ? INTERVAL_MS : PAUSE_MS;
     if (monitor.cluster && !isChecking && Date.now() - checkedTime >= pause) void check();
   }, signal);
-  return card('Findings', tools, content);
+  return { element: card('Findings', tools, content), reload: () => isChecking || check() };
 }
 
 /** @param {Diagnosis} diagnosis */

@@ -29,12 +29,16 @@ export function hexId(decimal = '0') {
   return BigInt(decimal).toString(16);
 }
 
-/** @param {number} bytes */
+/**
+ * Formats a size as quoratectl does, in powers of 1000, with a decimal place only below ten.
+ * @param {number} bytes
+ */
 export function size(bytes) {
-  const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
+  const units = ['B', 'kB', 'MB', 'GB', 'TB', 'PB', 'EB'];
   let unit = 0;
-  for (; bytes >= 1000 && unit < units.length - 1; unit++) bytes /= 1024;
-  return `${rounded.format(bytes)} ${units[unit]}`;
+  while (unit < units.length - 1 && bytes >= 1000 ** (unit + 1)) unit++;
+  const tenths = Math.round((10 * bytes) / 1000 ** unit);
+  return `${unit && tenths < 100 ? (tenths / 10).toFixed(1) : Math.round(bytes / 1000 ** unit)} ${units[unit]}`;
 }
 
 /** @param {number} seconds */

@@ -5,7 +5,7 @@ import { repeat } from './async.js';
 import { escapeKey } from './bytes.js';
 import { h, patch } from './dom.js';
 import { hexId, integer, size } from './format.js';
-import { deleteKey, editKey } from './key-dialogs.js';
+import { deleteKey } from './key-dialogs.js';
 import { KeyHistory, readKey } from './key-history.js';
 import { createValueView } from './value-view.js';
 import { badge, button, empty, icon, notice, toast } from './widgets.js';
@@ -15,7 +15,12 @@ import { badge, button, empty, icon, notice, toast } from './widgets.js';
 
 /**
  * @param {Bytes} key
- * @param {{isLive: () => boolean, written: () => void, close: () => void}} page
+ * @param {object} page
+ * @param {() => boolean} page.isLive
+ * @param {() => boolean} page.mayWrite
+ * @param {(kv: KeyValue) => unknown} page.edit
+ * @param {() => void} page.written
+ * @param {() => void} page.close
  * @param {AbortSignal} signal
  */
 export function keyDetail(key, page, signal) {
@@ -54,12 +59,17 @@ export function keyDetail(key, page, signal) {
       : undefined;
   }
 
-  /** @param {Promise<unknown>} dialog */
-  async function write(dialog) {
-    if (!(await dialog)) return;
-    older = undefined;
-    page.written();
-    await run(refresh);
+  /** @param {KeyValue} kv */
+  async function remove(kv) {
+    if (await deleteKey(key, kv)) page.written();
+  }
+
+  /** Reads the history again too, because a compaction may have removed some of its versions. */
+  function reload() {
+    return run(async () => {
+      Object.assign(history, { versions: [], end: undefined });
+      await refresh();
+    });
   }
 
   /** @param {bigint} revision */
@@ -125,8 +135,10 @@ export function keyDetail(key, page, signal) {
     const [shown, kv] = [older ?? current ?? undefined, current];
     patch(
       actions,
-      button('Edit', () => kv && write(editKey(key, kv)), { unavailable: !kv || !!older }),
-      button('Delete', () => kv && write(deleteKey(key, kv)), { class: 'danger', unavailable: !kv || !!older }),
+      page.mayWrite() && [
+        button('Edit', () => kv && page.edit(kv), { unavailable: !kv || !!older }),
+        button('Delete', () => kv && remove(kv), { class: 'danger', unavailable: !kv || !!older }),
+      ],
       button(icon('close'), page.close, { class: 'quiet', 'aria-label': 'Close the key' }),
     );
     patch(
@@ -134,13 +146,14 @@ export function keyDetail(key, page, signal) {
       h(
         'div',
         {},
-        problem && notice('bad', `The key cannot be read: ${problem}.`),
+        problem &&
+          notice('bad', `The key cannot be read: ${problem}.`, shown && ' The value below may be out of date.'),
         older && notice('info', `This is an older version, from revision ${integer(older.mod_revision)}.`),
       ),
       shown ? factList(shown) : !problem && empty(current === null ? 'This key does not exist' : 'Loading…'),
     );
     value.element.hidden = !shown;
-    if (shown) value.show(shown);
+    if (shown) value.show(shown, history.versions);
     patch(versions, (history.versions.length > 0 || !!history.end) && versionList(shown));
   }
 
@@ -155,5 +168,5 @@ export function keyDetail(key, page, signal) {
     value.element,
     versions,
   );
-  return { element, focus: () => heading.focus() };
+  return { element, focus: () => heading.focus(), render, reload, update: () => run(refresh) };
 }

@@ -1,85 +1,199 @@
-// The dialogs that put and delete a key. A write fails if the key has changed since the user saw it.
+// The dialogs that put and delete a key. A write applies only to the version of the key that its dialog has shown.
 
 import { ApiError, Code, call } from './api.js';
-import { escapeControls, escapeKey, fromText, parseKey, preview, toText } from './bytes.js';
+import { escapeKey, parseKey, preview } from './bytes.js';
 import { showDialog } from './dialog.js';
-import { h } from './dom.js';
+import { compareValues, exactRows, versionName } from './diff-view.js';
+import { h, patch } from './dom.js';
+import { drafts } from './drafts.js';
 import { integer, size } from './format.js';
 import { readKey } from './key-history.js';
-import { toast } from './widgets.js';
+import { VERBATIM, openValue, valueEditor } from './value-editor.js';
+import { createValueView } from './value-view.js';
+import { notice, toast } from './widgets.js';
+import { Writer, explain } from './writes.js';
 
+/** @import {Draft} from './drafts.js' */
 /** @import {Bytes, KeyValue} from './types.js' */
+/** @typedef {KeyValue | 'absent' | 'unreadable'} State The state of a key. */
+
+const EARLIER_ATTEMPT = 'Your earlier attempt may have been applied before that.';
 
 /**
- * Lets the user enter a value and confirm the put. Resolves to the key that was written, if any.
+ * Returns the unsaved draft of a key, or else starts one.
  * @param {Bytes} key The key to edit, or the start of a new key's name.
- * @param {KeyValue} [edited] The version to edit.
+ * @param {KeyValue | undefined} opened The version to edit.
+ * @param {AbortSignal} signal
+ * @returns {Promise<Draft>}
  */
-export async function editKey(key, edited) {
-  const text = toText(atob(edited?.value ?? ''));
-  // A text area would change carriage returns into line feeds, and would hide or obey control characters.
-  const isText = text !== undefined && !text.includes('\r') && escapeControls(text) === text;
-  const plain = { spellcheck: 'false', autocomplete: 'off', autocapitalize: 'off' };
-  const name = h('input', { ...plain, value: escapeKey(key), required: true, readonly: !!edited, autofocus: !edited });
-  const value = h('textarea', { ...plain, rows: 9, autofocus: !!edited });
-  value.value = isText ? text : (edited?.value ?? '');
+export async function findDraft(key, opened, signal) {
+  const kept = opened && [...drafts].find((draft) => draft.opened?.key === opened.key);
+  if (kept) return kept;
+  const value = opened?.value ?? '';
+  const entry = await openValue(value, signal).catch((error) => {
+    if (!signal.aborted) toast(`The value opens in base64, because it cannot be converted: ${explain(error)}.`, 'bad');
+    return { text: value };
+  });
+  return { key, opened, entry, isEdited: false, writer: new Writer() };
+}
+
+/**
+ * Lets the user edit a draft and confirm the put. Resolves to whether it was saved. An edited draft stays in `drafts`
+ * until then, however the dialog closes.
+ * @param {Draft} draft
+ * @param {AbortSignal} signal
+ */
+export async function editDraft(draft, signal) {
+  const { opened } = draft;
+  const name = h('input', { ...VERBATIM, value: escapeKey(draft.key), required: true, readonly: !!opened });
   name.setSelectionRange(name.value.length, name.value.length);
-  const isBase64 = h('input', { type: 'checkbox', checked: !isText });
+  name.oninput = () => (draft.key = parseKey(name.value));
+  const editor = valueEditor(draft, signal);
+  (opened ? editor.field : name).autofocus = true;
+  editor.field.setSelectionRange(0, 0);
+  const [news, theirs] = [h('div', { hidden: true }), createValueView(signal)];
+
+  /** @param {State} state */
+  function showNews(state) {
+    news.hidden = false;
+    news.replaceChildren(notice('warn', describeChange(state), ' Your draft is kept.'));
+    if (typeof state !== 'object') return;
+    theirs.show(state, []);
+    news.append(theirs.element);
+  }
+
+  async function submit() {
+    const value = await editor.value();
+    let state = await lookUp(draft.key);
+    let isConflict = !!opened && state !== 'unreadable' && revisionOf(state) !== opened.mod_revision;
+    if (draft.writer.mayHaveWritten && (isConflict || !opened) && reportIfHeld(draft, value, state)) return true;
+    news.hidden = true;
+    for (;;) {
+      if (isConflict) showNews(state);
+      const result = await confirmPut(draft, value, { state, isConflict }, signal);
+      if (typeof result === 'boolean') return result;
+      [state, isConflict] = [result, true];
+    }
+  }
+
   const content = [
+    draft.isEdited && notice('info', 'This is your unsaved draft.'),
     h('label', { class: 'field' }, 'Key', name),
-    h('label', { class: 'field' }, 'Value', value),
-    h('label', { class: 'check' }, isBase64, 'The value is in base64'),
+    news,
+    ...editor.elements,
   ];
-  const submit = async () => {
-    key = parseKey(name.value);
-    const bytes = isBase64.checked ? decodeBase64(value.value) : fromText(value.value);
-    return confirmPut(key, btoa(bytes), edited ?? (await lookUp(key)));
-  };
-  return (await showDialog({ title: edited ? 'Edit key' : 'New key', content, action: 'Review', submit }))
-    ? key
-    : undefined;
+  drafts.add(draft);
+  const title = opened ? 'Edit key' : 'New key';
+  const isSaved = await showDialog({ title, content, action: 'Review', dismissal: 'Close', isWide: true, submit });
+  if (!draft.isEdited) drafts.delete(draft);
+  return isSaved;
 }
 
 /**
- * Asks for confirmation and deletes `key`. Resolves to whether it was deleted.
- * @param {Bytes} key
- * @param {KeyValue} current
- */
-export function deleteKey(key, current) {
-  const content = [
-    summary([
-      ['Key', escapeKey(key)],
-      ['Value', describe(current.value)],
-    ]),
-  ];
-  const submit = () => write('Deleted', () => ifUnchanged(key, current, { request_delete_range: { key: btoa(key) } }));
-  return showDialog({ title: 'Delete this key?', content, action: 'Delete', isDangerous: true, submit });
-}
-
-/**
- * @param {Bytes} key
+ * Shows what a put would change, and sends it. Resolves to whether it was saved, or to the key's new state after a
+ * conflict.
+ * @param {Draft} draft
  * @param {string} value In base64.
- * @param {KeyValue | 'absent' | 'unreadable'} current
+ * @param {{state: State, isConflict: boolean}} known
+ * @param {AbortSignal} signal
+ * @returns {Promise<boolean | State>}
  */
-function confirmPut(key, value, current) {
-  const existing = typeof current === 'object' ? current : undefined;
+async function confirmPut(draft, value, { state, isConflict }, signal) {
+  const { key, opened, writer } = draft;
+  const existing = typeof state === 'object' ? state : undefined;
   const put = { key: btoa(key), value, ignore_lease: !!existing?.lease };
+  const [before, after] = [existing?.value, value].map((it) => size(preview(it).size));
   const content = [
+    isConflict && notice('warn', describeChange(state), writer.mayHaveWritten && ` ${EARLIER_ATTEMPT}`),
     summary([
       ['Key', escapeKey(key)],
-      existing && ['Old value', describe(existing.value)],
-      ['New value', describe(value)],
+      ['Size', existing ? `${before} → ${after}` : after],
     ]),
+    isConflict &&
+      opened &&
+      existing &&
+      difference(`The other change, from ${nameOf(opened)} to ${nameOf(existing)}`, opened, existing, signal),
+    difference(existing ? `From ${nameOf(existing)} to your value` : 'Your value', existing, { value }, signal),
     put.ignore_lease && h('p', {}, 'The key keeps its lease.'),
-    current === 'unreadable' && h('p', {}, 'You may not read this key, so it may already have a value.'),
+    !existing && !!opened?.lease && h('p', {}, 'The new key has no lease.'),
+    state === 'unreadable' && h('p', {}, 'You may not read this key, so it may already have a value.'),
   ];
-  const send = () =>
-    current === 'unreadable' ? call('kv/put', put) : ifUnchanged(key, existing, { request_put: put });
-  const [title, action] = current === 'absent' ? ['Create this key?', 'Create'] : ['Replace the value?', 'Replace'];
-  return showDialog({ title, content, action, submit: () => write('Saved', send) });
+  /** @type {State | undefined} */
+  let changed;
+  const submit = async () => {
+    if (state === 'unreadable') {
+      const { header } = await writer.attempt(() => call('kv/put', put));
+      return finish(draft, `Saved at revision ${integer(header.revision)}.`);
+    }
+    const { succeeded, revision, current = 'absent' } = await writer.ifUnchanged(key, existing, { request_put: put });
+    if (succeeded) finish(draft, `Saved at revision ${integer(revision)}.`);
+    else if (!reportIfHeld(draft, value, current)) changed = current;
+  };
+  let [title, action] = ['Replace the value?', 'Replace'];
+  if (state === 'absent') [title, action] = ['Create this key?', 'Create'];
+  else if (isConflict) [title, action] = ['Overwrite the other change?', 'Overwrite'];
+  if (signal.aborted) return false;
+  const options = { title, content, action, dismissal: 'Back', isWide: true, isDangerous: isConflict };
+  return (await showDialog({ ...options, submit })) && (changed ?? true);
 }
 
-/** @param {Bytes} key */
+/**
+ * Finishes the draft if the key already has its value, as it does after a write whose reply was lost.
+ * @param {Draft} draft
+ * @param {string} value
+ * @param {State} state
+ */
+function reportIfHeld(draft, value, state) {
+  if (typeof state !== 'object' || (state.value ?? '') !== value) return false;
+  finish(draft, `The key has your value since revision ${integer(state.mod_revision)}.`);
+  return true;
+}
+
+/**
+ * @param {Draft} draft
+ * @param {string} message
+ */
+function finish(draft, message) {
+  drafts.delete(draft);
+  toast(message);
+}
+
+/**
+ * Asks for confirmation and deletes `key`. It asks again if the key has changed. Resolves to whether the key is gone.
+ * @param {Bytes} key
+ * @param {KeyValue} shown
+ */
+export async function deleteKey(key, shown) {
+  const writer = new Writer();
+  /** @type {KeyValue | undefined} */
+  let remaining = shown;
+  while (remaining) {
+    /** @type {KeyValue} */
+    const kv = remaining;
+    const value = preview(kv.value);
+    const content = [
+      kv !== shown && notice('warn', describeChange(kv), writer.mayHaveWritten && ` ${EARLIER_ATTEMPT}`),
+      summary([
+        ['Key', escapeKey(key)],
+        ['Value', `${value.text} (${size(value.size)})`.trim()],
+      ]),
+    ];
+    const submit = async () => {
+      const { succeeded, revision, current } = await writer.ifUnchanged(key, kv, {
+        request_delete_range: { key: btoa(key) },
+      });
+      remaining = current;
+      if (!current) toast(succeeded ? `Deleted at revision ${integer(revision)}.` : 'The key no longer exists.');
+    };
+    if (!(await showDialog({ title: 'Delete this key?', content, action: 'Delete', isDangerous: true, submit }))) break;
+  }
+  return !remaining;
+}
+
+/**
+ * @param {Bytes} key
+ * @returns {Promise<State>}
+ */
 async function lookUp(key) {
   try {
     return (await readKey(key)) ?? 'absent';
@@ -90,51 +204,43 @@ async function lookUp(key) {
   }
 }
 
-/**
- * Runs `operation` in a transaction, provided that `key` still has the version `expected`.
- * @param {Bytes} key
- * @param {KeyValue | undefined} expected `undefined` requires that the key does not exist.
- * @param {object} operation
- */
-async function ifUnchanged(key, expected, operation) {
-  const compare = [{ key: btoa(key), target: 'MOD', result: 'EQUAL', mod_revision: expected?.mod_revision ?? '0' }];
-  const reply = await call('kv/txn', { compare, success: [operation] });
-  if (!reply.succeeded) throw new ApiError(Code.unknown, 'the key has changed since you opened it');
-  return reply;
+/** @param {State} state */
+function revisionOf(state) {
+  return typeof state === 'object' ? state.mod_revision : undefined;
+}
+
+/** @param {KeyValue} kv */
+function nameOf(kv) {
+  return versionName(kv.version, kv.mod_revision);
+}
+
+/** @param {State} state */
+function describeChange(state) {
+  if (typeof state !== 'object') return 'The key has been deleted since you opened it.';
+  return `The key has changed since you opened it, and is now at ${nameOf(state)}.`;
 }
 
 /**
- * Sends a write, and reports its result.
- * @param {string} verb
- * @param {() => Promise<{header: {revision?: string}}>} send
+ * Creates a figure with the difference between two values.
+ * @param {string} caption
+ * @param {{value?: string} | undefined} before
+ * @param {{value?: string}} after
+ * @param {AbortSignal} signal
  */
-async function write(verb, send) {
-  try {
-    toast(`${verb} at revision ${integer((await send()).header.revision)}.`);
-  } catch (thrown) {
-    const { isIndefinite, message } = ApiError.from(thrown);
-    const outcome = isIndefinite ? 'The write may or may not have been applied' : 'Nothing was written';
-    throw new Error(`${outcome}: ${message}.`, { cause: thrown });
+function difference(caption, before, after, signal) {
+  const rows = h('pre', { class: 'exact', tabindex: 0, role: 'group', 'aria-label': caption }, 'Comparing…');
+  if (!before && !after.value) patch(rows, 'The value is empty.');
+  else {
+    compareValues(before?.value ?? '', after.value ?? '', signal).then(
+      (comparison) => rows.replaceChildren(...exactRows(comparison)),
+      (error) => patch(rows, `The values cannot be compared: ${explain(error)}.`),
+    );
   }
+  return h('figure', {}, h('figcaption', {}, caption), rows);
 }
 
-/** @param {string} text */
-function decodeBase64(text) {
-  try {
-    return atob(text);
-  } catch (error) {
-    throw new Error('The value is not valid base64.', { cause: error });
-  }
-}
-
-/** @param {string | undefined} base64 */
-function describe(base64) {
-  const value = preview(base64);
-  return `${value.text} (${size(value.size)})`.trim();
-}
-
-/** @param {(string[] | undefined)[]} rows Each has a label and a text. */
+/** @param {string[][]} rows Each has a label and a text. */
 function summary(rows) {
-  const items = rows.flatMap((row) => (row ? [h('dt', {}, row[0]), h('dd', {}, h('code', {}, row[1]))] : []));
+  const items = rows.flatMap(([label, text]) => [h('dt', {}, label), h('dd', {}, h('code', {}, text))]);
   return h('dl', { class: 'summary' }, items);
 }

@@ -1,6 +1,6 @@
 // The paged list of the keys under a prefix.
 
-import { ApiError, Code } from './api.js';
+import { ApiError, Code, reads } from './api.js';
 import { repeat } from './async.js';
 import { escapeKey } from './bytes.js';
 import { h, patch } from './dom.js';
@@ -38,12 +38,16 @@ export function keyList(element, prefix, isGrouped, signal) {
   let loading;
   /** The revision of the latest known change under the prefix. */
   let changed = 0n;
+  /** Whether changes may have been missed since the last read began. */
+  let isUnwatched = false;
   /** The time before which the list is not reloaded by itself. */
   let idleUntil = 0;
 
   async function load() {
     loading?.abort();
     loading = new AbortController();
+    isUnwatched = false;
+    const wasLocal = reads.areLocal;
     const [cancelled, began] = [AbortSignal.any([signal, loading.signal]), performance.now()];
     const { from, skipped } = trail[trail.length - 1];
     const showStart = (/** @type {Page} */ start) => {
@@ -60,8 +64,9 @@ export function keyList(element, prefix, isGrouped, signal) {
     [page, error] =
       result instanceof ApiError ? [isDenied ? undefined : page, result] : [{ ...result, skipped }, undefined];
     loading = undefined;
-    // A page that is slow to read is reloaded less often.
-    idleUntil = performance.now() + Math.max(RELOAD_MS, 4 * (performance.now() - began));
+    // A page that is slow to read is reloaded less often, unless the read has only waited for a lost leader.
+    const cost = reads.areLocal === wasLocal ? performance.now() - began : 0;
+    idleUntil = performance.now() + Math.max(RELOAD_MS, 4 * cost);
     render();
   }
 
@@ -132,14 +137,15 @@ export function keyList(element, prefix, isGrouped, signal) {
   render();
   void load();
   void repeat(200, signal, () => {
-    const isStale = error ? error.code !== Code.denied : page && page.revision < changed;
+    const isStale = error ? error.code !== Code.denied : page && (isUnwatched || page.revision < changed);
     return isStale && !loading && performance.now() >= idleUntil && load();
   });
   return {
     reload: load,
-    /** @param {bigint} revision A revision at which keys under the prefix may have changed. */
+    /** @param {bigint} [revision] A revision at which keys under the prefix may have changed, if one is known. */
     noteChange(revision) {
-      if (revision > changed) changed = revision;
+      if (revision === undefined) isUnwatched = true;
+      else if (revision > changed) changed = revision;
     },
     /** @param {Bytes | undefined} key */
     select(key) {

@@ -1,28 +1,46 @@
 // The Keys page. The address holds the prefix and the selected key, so the browser's history and bookmarks work.
 
+import { repeat } from './async.js';
 import { escapeKey, parseKey } from './bytes.js';
 import { changeFeed } from './change-feed.js';
 import { h, patch } from './dom.js';
+import { drafts } from './drafts.js';
+import { clock, size } from './format.js';
 import { keyDetail } from './key-detail.js';
-import { editKey } from './key-dialogs.js';
+import { editDraft, findDraft } from './key-dialogs.js';
 import { keyList } from './key-list.js';
 import { keysLink } from './links.js';
-import { badge, button, icon, toggle } from './widgets.js';
+import { covers, writePermissions } from './permissions.js';
+import { quotaCard } from './quotas.js';
+import { badge, button, icon, notice, toggle } from './widgets.js';
 
+/** @import {Draft} from './drafts.js' */
 /** @import {Monitor} from './monitor.js' */
-/** @import {Bytes, View} from './types.js' */
+/** @import {Bytes, KeyValue, Permission, View} from './types.js' */
+
+const RETRY_MS = 2000;
 
 /**
- * @param {Monitor} _monitor
+ * @param {Monitor} monitor
  * @param {AbortSignal} signal
  * @returns {View}
  */
-export function keysView(_monitor, signal) {
+export function keysView(monitor, signal) {
   let [prefix, isGrouped, isLive] = ['', true, true];
   /** @type {Bytes | undefined} */
   let key;
   /** @type {ReturnType<typeof keyList> | undefined} */
   let list;
+  /** @type {ReturnType<typeof keyDetail> | undefined} */
+  let detail;
+  /** @type {Permission[] | undefined} The user's permissions to write, once they are known. */
+  let writable;
+  /** The time of the last read while Live is off. */
+  let readTime = 0;
+  let isEditing = false;
+  const quotas = quotaCard(signal);
+  const [storage, actions] = [h('p', { class: 'muted' }), h('div', { class: 'actions' })];
+  const notices = h('div', { class: 'stack' });
   const [listSignal, feedSignal, detailSignal] = [restartable(signal), restartable(signal), restartable(signal)];
   const [listBox, feedBox, detailBox] = [h('div', { class: 'listing' }), h('div'), h('div')];
   const crumbs = h('nav', { class: 'crumbs', 'aria-label': 'Prefix', tabindex: -1 });
@@ -51,18 +69,83 @@ export function keysView(_monitor, signal) {
       /** @type {HTMLElement} */ (listBox.querySelector('[aria-current]') ?? crumbs).focus();
       location.hash = keysLink(prefix);
     };
-    const [page, closed] = [{ isLive: () => isLive, written: () => list?.reload(), close }, detailSignal()];
-    const detail = key === undefined ? undefined : keyDetail(key, page, closed);
+    const [shown, closed] = [key, detailSignal()];
+    detail = undefined;
+    if (shown !== undefined) {
+      const mayWrite = () => !!writable?.some((it) => covers(it, shown));
+      const open = (/** @type {KeyValue} */ kv) => edit(() => findDraft(shown, kv, closed));
+      detail = keyDetail(shown, { isLive: () => isLive, mayWrite, edit: open, written, close }, closed);
+    }
     detailBox.replaceChildren(...(detail ? [detail.element] : []));
     detail?.focus();
     list?.select(key);
   }
 
-  async function create() {
-    const written = await editKey(prefix);
-    if (written === undefined) return;
-    void list?.reload();
-    location.hash = keysLink(written.startsWith(prefix) ? prefix : '', written);
+  function render() {
+    const create = () => edit(() => findDraft(prefix, undefined, signal));
+    patch(
+      actions,
+      button('Refresh', refresh),
+      !!writable?.length && button([icon('plus'), 'New key'], create, { class: 'primary' }),
+    );
+    const paused = !isLive && notice('info', `Live is off, so changes after ${clock(readTime)} may be missing.`);
+    patch(notices, paused, [...drafts].filter((draft) => draft.isEdited).map(draftNotice));
+    notices.hidden = !notices.hasChildNodes();
+    detail?.render();
+  }
+
+  /** @param {Draft} draft */
+  function draftNotice(draft) {
+    const discard = () => {
+      drafts.delete(draft);
+      render();
+    };
+    return h(
+      'div',
+      { class: 'notice warn draft' },
+      h(
+        'span',
+        {},
+        `You have an unsaved draft of ${draft.opened ? '' : 'the new key '}`,
+        h('code', {}, escapeKey(draft.key)),
+      ),
+      h(
+        'div',
+        { class: 'actions' },
+        button('Continue', () => edit(async () => draft)),
+        button('Discard', discard),
+      ),
+    );
+  }
+
+  /** @param {() => Promise<Draft>} open */
+  async function edit(open) {
+    if (isEditing) return;
+    isEditing = true;
+    const selected = key;
+    const draft = await open();
+    // The user may have moved on while the value was being converted.
+    const isSaved = !signal.aborted && key === selected && (await editDraft(draft, signal));
+    isEditing = false;
+    if (signal.aborted) return;
+    render();
+    if (!isSaved) return;
+    written();
+    if (draft.key !== key) location.hash = keysLink(draft.key.startsWith(prefix) ? prefix : '', draft.key);
+  }
+
+  function written() {
+    void Promise.all([list?.reload(), detail?.update(), quotas.reload()]);
+  }
+
+  async function readAccess() {
+    writable = await writePermissions(signal).catch(() => writable);
+    render();
+  }
+
+  function refresh() {
+    readTime = Date.now();
+    void Promise.all([list?.reload(), detail?.reload(), quotas.reload(), readAccess()]);
   }
 
   /** @param {SubmitEvent} event */
@@ -77,8 +160,9 @@ export function keysView(_monitor, signal) {
     showList();
   };
   const setLive = (/** @type {boolean} */ isOn) => {
-    isLive = isOn;
+    [isLive, readTime] = [isOn, Date.now()];
     showFeed();
+    render();
   };
   const toolbar = h(
     'div',
@@ -90,20 +174,23 @@ export function keysView(_monitor, signal) {
   const element = h(
     'div',
     { class: 'stack' },
-    h(
-      'div',
-      { class: 'heading' },
-      h('h1', {}, 'Keys'),
-      button([icon('plus'), 'New key'], create, { class: 'primary' }),
-    ),
+    h('div', { class: 'heading' }, h('h1', {}, 'Keys'), storage, actions),
+    notices,
     toolbar,
     h(
       'div',
       { class: 'browser' },
       h('section', { class: 'card', 'aria-label': 'List of keys' }, h('header', {}, crumbs), listBox),
-      h('div', { class: 'stack side' }, detailBox, feedBox),
+      h('div', { class: 'stack side' }, detailBox, quotas.element, feedBox),
     ),
   );
+  monitor.subscribe(() => {
+    const { dbSizeInUse = 0, dbSizeQuota = 0 } = monitor.cluster?.status ?? {};
+    const [used, quota] = [Number(dbSizeInUse), Number(dbSizeQuota)];
+    patch(storage, quota > 0 && `The store uses ${size(used)} of its ${size(quota)} quota`);
+  }, signal);
+  render();
+  void repeat(RETRY_MS, signal, () => !writable && readAccess());
 
   return {
     element,
@@ -116,6 +203,7 @@ export function keysView(_monitor, signal) {
         if (document.activeElement?.closest('.listing, .crumbs')) crumbs.focus();
         input.value = escapeKey(prefix);
         patch(crumbs, breadcrumbs(prefix));
+        quotas.narrow(prefix);
         feedBox.replaceChildren();
         showList();
         showFeed();

@@ -5,7 +5,7 @@ import { repeat } from './async.js';
 import { escapeKey } from './bytes.js';
 import { showDialog } from './dialog.js';
 import { h, patch } from './dom.js';
-import { hexId, integer, plural } from './format.js';
+import { clock, hexId, integer, plural } from './format.js';
 import { attachedKeys, listLeases, parseLeaseId } from './leases.js';
 import { keysLink } from './links.js';
 import { Pager } from './pager.js';
@@ -15,6 +15,7 @@ import { button, card, empty, icon, notice, toast } from './widgets.js';
 /** @import {Bytes, View} from './types.js' */
 
 const INTERVAL_MS = 3000;
+const ENDED = 'expired or revoked';
 
 /**
  * @param {Monitor} _monitor
@@ -32,6 +33,9 @@ export function leasesView(_monitor, signal) {
   let error;
   /** @type {string | undefined} */
   let selected;
+  /** @type {ReturnType<typeof leaseCard> | undefined} */
+  let shown;
+  const readTime = h('p', { class: 'muted' });
   let [loading, polling, detail] = [new AbortController(), new AbortController(), new AbortController()];
 
   /** The member visits every lease for the list, so it is not polled. */
@@ -45,6 +49,7 @@ export function leasesView(_monitor, signal) {
       if (limit.aborted) return;
       [listed, error] = [undefined, ApiError.from(thrown)];
     }
+    patch(readTime, listed && `Listed at ${clock(Date.now())}`);
     readTimes();
   }
 
@@ -92,8 +97,9 @@ export function leasesView(_monitor, signal) {
     detail.abort();
     detail = new AbortController();
     selected = parseLeaseId(text ?? '');
-    if (selected) {
-      side.replaceChildren(leaseCard(selected, load, AbortSignal.any([signal, detail.signal])));
+    shown = selected ? leaseCard(selected, load, AbortSignal.any([signal, detail.signal])) : undefined;
+    if (shown) {
+      side.replaceChildren(shown.element);
       side.querySelector('h2')?.focus();
     } else if (text) {
       side.replaceChildren(notice('bad', 'A lease ID has up to 16 hexadecimal digits, such as 694d77aa9e38260f.'));
@@ -111,7 +117,13 @@ export function leasesView(_monitor, signal) {
   const element = h(
     'div',
     { class: 'stack' },
-    h('div', { class: 'heading' }, h('h1', {}, 'Leases'), button('Refresh', load)),
+    h(
+      'div',
+      { class: 'heading' },
+      h('h1', {}, 'Leases'),
+      readTime,
+      button('Refresh', () => Promise.all([load(), shown?.reload()])),
+    ),
     h('form', { role: 'search', onsubmit: search }, input, h('button', {}, 'Show')),
     h('div', { class: 'browser' }, card('All leases', count, list), side),
   );
@@ -126,7 +138,7 @@ export function leasesView(_monitor, signal) {
 async function remaining(id, signal) {
   try {
     const { TTL = '0', grantedTTL } = await call('lease/timetolive', { ID: id }, { signal });
-    return TTL.startsWith('-') ? 'expired or revoked' : `${integer(TTL)} of ${integer(grantedTTL)} s left`;
+    return TTL.startsWith('-') ? ENDED : `${integer(TTL)} of ${integer(grantedTTL)} s left`;
   } catch (error) {
     return ApiError.from(error).message;
   }
@@ -143,12 +155,12 @@ function leaseCard(id, revoked, signal) {
   const pager = new Pager(render);
   /** @type {{keys: Bytes[], isCut: boolean} | undefined} */
   let attached;
-  let problem = '';
+  let [problem, keysTime, hasEnded] = ['', 0, false];
   const keyCount = () => attached && `${attached.isCut ? 'more than ' : ''}${plural(attached.keys.length, 'key')}`;
 
   async function readKeys() {
     try {
-      [attached, problem] = [await attachedKeys(id, signal), ''];
+      [attached, problem, keysTime] = [await attachedKeys(id, signal), '', Date.now()];
     } catch (thrown) {
       const { code, message } = ApiError.from(thrown);
       [attached, problem] = [undefined, code === Code.denied ? 'You need permission to read all of them.' : message];
@@ -167,8 +179,17 @@ function leaseCard(id, revoked, signal) {
       attached && h('h3', {}, `Attached: ${keyCount()}`),
       keys.length > 0 && h('ul', { class: 'rows' }, pager.of(keys).map(row)),
       pager.footer(keys.length),
+      attached && h('footer', { class: 'muted' }, `The keys were read at ${clock(keysTime)}.`),
       problem && empty('The keys are not available', problem),
     );
+  }
+
+  async function readTime() {
+    const text = await remaining(id, signal);
+    patch(time, text);
+    const hadEnded = hasEnded;
+    hasEnded = text === ENDED;
+    if (hasEnded !== hadEnded) await readKeys();
   }
 
   async function revoke() {
@@ -176,22 +197,26 @@ function leaseCard(id, revoked, signal) {
     await readKeys();
     if (signal.aborted) return;
     const text = `This ends the lease ${hexId(id)} and deletes its keys (${keyCount() ?? 'an unknown number'}).`;
+    let mayBeRevoked = false;
     const submit = async () => {
       await call('lease/revoke', { ID: id }).catch((/** @type {ApiError} */ error) => {
-        const outcome = error.isIndefinite ? 'The lease may or may not be revoked' : 'The lease was not revoked';
+        // An earlier attempt may have revoked the lease, or it has expired.
+        if (error.code === Code.notFound) return;
+        mayBeRevoked ||= error.isIndefinite;
+        const outcome = mayBeRevoked ? 'The lease may or may not be revoked' : 'The lease was not revoked';
         throw new Error(`${outcome}: ${error.message}.`);
       });
     };
     const options = { title: 'Revoke this lease?', content: [h('p', {}, text)], action: 'Revoke', isDangerous: true };
     if (!(await showDialog({ ...options, submit }))) return;
-    toast(`Revoked the lease ${hexId(id)}.`);
+    toast(`The lease ${hexId(id)} has ended.`);
     close();
     revoked();
   }
 
   const close = () => (location.hash = '#/leases');
   void readKeys();
-  void repeat(INTERVAL_MS, signal, async () => patch(time, await remaining(id, signal)));
+  void repeat(INTERVAL_MS, signal, readTime);
   const actions = h(
     'div',
     { class: 'actions' },
@@ -199,11 +224,12 @@ function leaseCard(id, revoked, signal) {
     button(icon('close'), close, { class: 'quiet', 'aria-label': 'Close the lease' }),
   );
   const heading = h('h2', { tabindex: -1 }, h('code', {}, hexId(id)));
-  return h(
+  const element = h(
     'section',
     { class: 'card detail', 'aria-label': 'Lease' },
     h('header', {}, heading, actions),
     time,
     content,
   );
+  return { element, reload: () => Promise.all([readKeys(), readTime()]) };
 }

@@ -99,7 +99,7 @@ async function start(config) {
     const cause = cluster && (cluster.leader ? cluster.status?.isLearner && 'This is a learner' : 'No leader is known');
     reads.areLocal = !!cause;
     const text = problem
-      ? `The call to ${server} failed: ${problem}. Retrying…`
+      ? `The call to ${server} failed: ${problem}. This page may be out of date. Retrying…`
       : cause && `${cause}. This page is one member's view and may be out of date. Writes will fail.`;
     patch(banner, shown?.name !== 'login' && text && notice(problem ? 'bad' : 'warn', text));
   }

@@ -1,6 +1,6 @@
-// Shows a user who may not list a prefix which keys they may read instead.
+// Reads and describes the user's permissions. The members enforce them, and the page only avoids useless offers.
 
-import { call } from './api.js';
+import { ApiError, Code, call } from './api.js';
 import { escapeKey, prefixRange } from './bytes.js';
 import { h } from './dom.js';
 import { keysLink } from './links.js';
@@ -8,14 +8,51 @@ import { session } from './session.js';
 
 /** @import {Bytes, Permission} from './types.js' */
 
+/** @type {Permission} */
+const EVERYTHING = { permType: 'READWRITE', key: btoa('\0'), range_end: btoa('\0') };
+
+/** @param {AbortSignal} signal */
+async function ownPermissions(signal) {
+  const { roles = [] } = await call('auth/user/get', { name: session.login?.user }, { signal });
+  if (roles.includes('root')) return [EVERYTHING];
+  const replies = await Promise.all(roles.map((role) => call('auth/role/get', { role }, { signal })));
+  return replies.flatMap(({ perm = [] }) => perm);
+}
+
 /**
  * Returns the permissions of the user's roles that allow reading.
  * @param {AbortSignal} signal
  */
 export async function readPermissions(signal) {
-  const { roles = [] } = await call('auth/user/get', { name: session.login?.user }, { signal });
-  const replies = await Promise.all(roles.map((role) => call('auth/role/get', { role }, { signal })));
-  return replies.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== 'WRITE');
+  return (await ownPermissions(signal)).filter(({ permType }) => permType !== 'WRITE');
+}
+
+/**
+ * Returns the user's permissions that allow writing.
+ * @param {AbortSignal} signal
+ */
+export async function writePermissions(signal) {
+  if (!session.login || !(await isAuthEnabled(signal))) return [EVERYTHING];
+  return (await ownPermissions(signal)).filter(({ permType }) => !!permType);
+}
+
+/** @param {AbortSignal} signal */
+async function isAuthEnabled(signal) {
+  try {
+    return !!(await call('auth/status', {}, { signal })).enabled;
+  } catch (error) {
+    if (ApiError.from(error).code === Code.denied) return true;
+    throw error;
+  }
+}
+
+/**
+ * @param {Permission} permission
+ * @param {Bytes} key
+ */
+export function covers({ key: first = '', range_end = '' }, key) {
+  const [start, end] = [atob(first), atob(range_end)];
+  return end ? key >= start && (end === '\0' || key < end) : key === start;
 }
 
 /**

@@ -57,6 +57,16 @@
  */
 
 /**
+ * A prefix quota.
+ * @typedef {object} Quota
+ * @property {string} [prefix] In base64.
+ * @property {boolean} [each] Whether each child of the prefix has its own limit.
+ * @property {string} limit_bytes
+ * @property {string} [largest] The prefix, or with `each` its largest child. In base64.
+ * @property {string} [used_bytes] The use of `largest`.
+ */
+
+/**
  * The reply of each call that the page makes, by its path under `/v3/`.
  * @typedef {{
  *   'auth/authenticate': {token: string},
@@ -69,10 +79,11 @@
  *   'kv/deleterange': {header: Header},
  *   'kv/put': {header: Header},
  *   'kv/range': RangeReply,
- *   'kv/txn': {header: Header, succeeded?: boolean},
+ *   'kv/txn': {header: Header, succeeded?: boolean, responses?: {response_range?: RangeReply}[]},
  *   'lease/revoke': {header: Header},
  *   'lease/timetolive': {TTL?: string, grantedTTL?: string},
  *   'maintenance/status': Status,
+ *   'quorate/quota/list': {quotas?: Quota[]},
  *   'quorate/usage': {revision: string, total: UsageEntry, prefixes?: UsageEntry[]},
  * }} Replies
  */

@@ -3,45 +3,48 @@
 import { ApiError, Code, call } from './api.js';
 import { escapeKey } from './bytes.js';
 import { h, patch } from './dom.js';
-import { integer, size } from './format.js';
+import { clock, integer, size } from './format.js';
 import { keysLink } from './links.js';
-import { button, card, empty } from './widgets.js';
+import { card, empty } from './widgets.js';
 
 /** @import {Monitor} from './monitor.js' */
 /** @import {UsageEntry} from './types.js' */
 
 /**
  * Creates the card. The member scans its whole index for it, so it is not polled. It loads when the page opens, when a
- * NOSPACE alarm begins or ends, and on request.
+ * NOSPACE alarm or an outage begins or ends, and on request.
  * @param {Monitor} monitor
  * @param {AbortSignal} signal
  */
 export function usageCard(monitor, signal) {
+  const time = h('span', { class: 'muted' });
   const content = h('div', { class: 'usage' }, empty('Loading…'));
   let loading = new AbortController();
   const load = async () => {
     loading.abort();
     loading = new AbortController();
+    patch(time);
+    if (!monitor.cluster?.status) return patch(content, empty('Not available', 'No member responds.'));
     const options = { timeout: 30_000, signal: AbortSignal.any([signal, loading.signal]) };
     try {
       const { total, prefixes = [], revision } = await call('quorate/usage', { depth: 2, limit: 10 }, options);
       const note = `One member's view at revision ${integer(revision)}. Each prefix includes the prefixes below it.`;
       patch(content, table([total, ...prefixes]), h('footer', { class: 'muted' }, note));
+      patch(time, `Read at ${clock(Date.now())}`);
     } catch (thrown) {
       if (options.signal.aborted) return;
       const { code, message } = ApiError.from(thrown);
       patch(content, empty('Not available', code === Code.denied ? 'You need permission to read all keys.' : message));
     }
   };
-  /** @type {boolean | undefined} */
-  let wasFull;
+  let loadedState = '';
   monitor.subscribe(() => {
-    if (!monitor.cluster?.status) return;
-    const isFull = monitor.cluster.alarms.some((it) => it.kind === 'NOSPACE');
-    if (isFull !== wasFull) load();
-    wasFull = isFull;
+    const { status, alarms = [] } = monitor.cluster ?? {};
+    const state = JSON.stringify([!!status, alarms.some((it) => it.kind === 'NOSPACE')]);
+    if (state !== loadedState) void load();
+    loadedState = state;
   }, signal);
-  return card('Largest prefixes', button('Refresh', load), content);
+  return { element: card('Largest prefixes', time, content), reload: load };
 }
 
 /** @param {UsageEntry[]} entries */

@@ -2,7 +2,7 @@
 
 import { ApiError, Code, call } from './api.js';
 import { h, patch } from './dom.js';
-import { plural } from './format.js';
+import { clock, plural } from './format.js';
 import { Pager } from './pager.js';
 import { describeRange } from './permissions.js';
 import { session } from './session.js';
@@ -21,7 +21,7 @@ const PERMISSIONS_MAX = 100;
  * @returns {View}
  */
 export function usersView(_monitor, signal) {
-  const state = h('div');
+  const [state, time] = [h('div'), h('p', { class: 'muted' })];
   const filter = h('input', { type: 'search', placeholder: 'Filter by name', 'aria-label': 'Filter by name' });
   const [users, roles] = [namesCard('Users', 'user', rolesOf, signal), namesCard('Roles', 'role', accessOf, signal)];
   filter.oninput = () => [users, roles].forEach((it) => it.filter(filter.value));
@@ -51,17 +51,22 @@ export function usersView(_monitor, signal) {
    */
   function show(message, userNames = [], roleNames = []) {
     patch(state, message);
+    patch(time, `Read at ${clock(Date.now())}`);
     users.show(userNames);
     roles.show(roleNames);
   }
 
   const refresh = () =>
-    load().catch((error) => patch(state, notice('bad', `The users cannot be read: ${ApiError.from(error).message}.`)));
+    load().catch((error) => {
+      patch(state, notice('bad', `The users cannot be read: ${ApiError.from(error).message}.`));
+      patch(time);
+      [users, roles].forEach((it) => it.clear());
+    });
   void refresh();
   const element = h(
     'div',
     { class: 'stack' },
-    h('div', { class: 'heading' }, h('h1', {}, 'Users'), button('Refresh', refresh)),
+    h('div', { class: 'heading' }, h('h1', {}, 'Users'), time, button('Refresh', refresh)),
     state,
     h('div', { role: 'search' }, filter),
     h('div', { class: 'browser' }, users.element, roles.element),
@@ -106,6 +111,12 @@ function namesCard(title, noun, describe, signal) {
     show(all) {
       names = all;
       void render();
+    },
+    clear() {
+      names = undefined;
+      reading.abort();
+      patch(count);
+      patch(content, empty('Not available'));
     },
     /** @param {string} text */
     filter(text) {
