@@ -21,7 +21,7 @@ pub(crate) fn is_given(args: &Args) -> bool {
 /// 12 keys". Call this before the first change, and while no progress bar is shown.
 ///
 /// # Errors
-/// The user has not agreed, or there is neither a terminal nor [`YES`].
+/// The user has not agreed, or there is neither a terminal nor `YES`.
 pub fn ask(args: &Args, consequence: &str) -> Result<()> {
     if is_given(args) {
         return Ok(());

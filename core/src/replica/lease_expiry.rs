@@ -1,7 +1,7 @@
 //! Lease timers. Only the leader decides when a lease expires, using its own monotonic clock. (etcd: lessor)
 //!
 //! Every member keeps a table of leases that mirrors its applied state, but only the leader runs the timers. The store
-//! alone determines which leases exist. [`LeaseExpiry::take_expired`] and [`LeaseExpiry::take_checkpoints`] only return
+//! alone determines which leases exist. `LeaseExpiry::take_expired` and `LeaseExpiry::take_checkpoints` only return
 //! the leases for which the leader should propose a command. A `LeaseExpire` command revokes expired leases on all
 //! members. A `LeaseCheckpoint` command records the remaining TTL of long leases.
 //!

@@ -12,7 +12,7 @@ use crate::tree::Tree;
 /// A new watch may start at one of this many last indexes, as in etcd.
 pub(crate) const EVENTS_FOR_NEW_WATCHES: u64 = 1000;
 
-/// The number of events that are kept. It is higher than [`EVENTS_FOR_NEW_WATCHES`], so that one large batch of writes
+/// The number of events that are kept. It is higher than `EVENTS_FOR_NEW_WATCHES`, so that one large batch of writes
 /// does not overtake the running watches.
 pub const EVENTS_MAX: u64 = 10_000;
 

@@ -57,7 +57,7 @@ impl Kv {
         })
     }
 
-    /// Executes a txn that has passed [`Kv::check_txn`].
+    /// Executes a txn that has passed `Kv::check_txn`.
     pub fn txn(&mut self, txn: &TxnRequest) -> TxnResult {
         let path = self.path(txn, self.revision());
         let responses = self.execute(txn, &path);

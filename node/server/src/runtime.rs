@@ -108,7 +108,7 @@ pub trait Observer: Send + Sync + 'static {
     fn fatal(&self, reason: &str) -> !;
 }
 
-/// The components that [`Member::start`] needs.
+/// The components that `Member::start` needs.
 pub struct Parts<D, P, O> {
     /// The recovered consensus state.
     pub replica: Replica,

@@ -94,7 +94,7 @@ pub(crate) fn data_dir_of_state(path: &Path) -> Option<PathBuf> {
 }
 
 /// Opens `path` as an etcd database, without verifying a snapshot's checksum. The path may be a snapshot file, a data
-/// directory of etcd or Quorate with its log, or Quorate's applied state without its log ([`data_dir_of_state`]).
+/// directory of etcd or Quorate with its log, or Quorate's applied state without its log (`data_dir_of_state`).
 ///
 /// # Errors
 /// See [`OfflineError`].

@@ -375,7 +375,7 @@ impl Directory {
         }
     }
 
-    /// Returns once [`Directory::note_own_removal`] has been called.
+    /// Returns once `Directory::note_own_removal` has been called.
     pub async fn removed(&self) {
         let mut is_removed = self.is_removed.subscribe();
         let _ = is_removed.wait_for(|is_removed| *is_removed).await;

@@ -1,7 +1,7 @@
 //! Names and run-time switches of the mutants: deliberate bugs that the simulator and the checkers must detect.
 //!
 //! The tables in `sim/mutants` describe the bugs as edits, and a package's `mutants` feature compiles a copy of its source
-//! with these edits applied. Each edit asks [`is_on`] whether its bug is active. Workloads, faults and oracles do not know
+//! with these edits applied. Each edit asks `is_on` whether its bug is active. Workloads, faults and oracles do not know
 //! which mutant is on. `sim/mutants/README.md` explains the IDs, and how to add a mutant.
 //!
 //! Without its own `mutants` feature this library is empty, so that a build of the workspace does not generate the list.
