@@ -92,5 +92,5 @@ def upgrade_from(level: int) -> None:
 
 
 if __name__ == "__main__":
-    for argument in sys.argv[2:] or [*SAMPLES, BASELINE]:
-        upgrade_from(int(argument))
+    for first_level in [int(argument) for argument in sys.argv[2:]] or [*SAMPLES, BASELINE]:
+        upgrade_from(first_level)
