@@ -11,7 +11,7 @@ use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{Config, PeerMessage, Replica, SnapshotId};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::Store;
-use quorate_core::{Blob, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, Term};
+use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, Term};
 
 use super::fixtures::recovered;
 use super::{Effect, Event, Machine};
@@ -221,6 +221,14 @@ impl Cluster {
     /// Restarts a member from its durable log and its state. Its faults stay.
     pub(crate) fn restart(&mut self, at: NodeId) {
         self.reboot(at, |replica| replica);
+    }
+
+    /// Restarts a member with a build that supports `level`.
+    pub(crate) fn upgrade(&mut self, at: NodeId, level: FeatureLevel) {
+        let member = &mut self[at];
+        member.config.raft.feature_level_max = level;
+        member.store = load(at, &member.config, &member.rows);
+        self.restart(at);
     }
 
     /// Restarts a member that has kept only its log.

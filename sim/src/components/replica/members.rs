@@ -94,8 +94,7 @@ pub(super) fn baseline(rng: &mut Rng) -> Outcome {
         it.raft.feature_level_max = if member == THREE { old_level } else { BASELINE.next() };
     });
     cluster.cut_off.insert(THREE);
-    cluster[THREE].config.raft.feature_level_max = BASELINE.next();
-    cluster.restart(THREE);
+    cluster.upgrade(THREE, BASELINE.next());
     cluster.run(2 * SECOND);
     let write =
         v2::Command::Write(v2::Write { path: v2::Path::parse("/k").expect("a valid path"), ..v2::Write::default() });
@@ -114,8 +113,7 @@ pub(super) fn upgrade(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(3, SECOND, rng, |member, it| {
         it.raft.feature_level_max = if member == THREE { BASELINE } else { new_level };
     });
-    cluster[THREE].config.raft.feature_level_max = new_level;
-    cluster.restart(THREE);
+    cluster.upgrade(THREE, new_level);
     cluster.run(SECOND / 2);
 
     let (delay, changes_term) = one_of(rng, &[(SECOND - NANO, false), (SECOND, false), (SECOND - NANO, true)]);
@@ -133,8 +131,7 @@ pub(super) fn upgrade(rng: &mut Rng) -> Outcome {
 
     let raise = Command::RaiseFeatureLevel(new_level);
     let request = cluster.request(any_member(rng, 3), Request::Command(raise.clone().into()));
-    // One round of heartbeats confirms the level, and a follower may learn of the commit only with a further round.
-    cluster.run(SECOND / 2);
+    cluster.run(SECOND / 5);
     same!("a request that needs the level", cluster.outcome(request), Some(Ok(())));
     same!("the raises", cluster.commands(ONE).filter(|it| *it == raise).count(), 1);
     Ok(())
