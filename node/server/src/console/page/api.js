@@ -85,7 +85,9 @@ export async function request(url, options) {
   /** @type {{code?: number, message?: string, error?: {code: number, message: string}}} */
   const body = response.headers.get('content-type')?.includes('json') ? JSON.parse(text) : {};
   const { code = Code.unknown, message = text.trim().slice(0, 300) } = body.error ?? body;
-  throw new ApiError(code, message || `HTTP status ${response.status}`);
+  // A proxy may put an HTTP status where the gateway has a gRPC code, of which `unauthenticated` is the highest.
+  const isGrpcCode = Number.isInteger(code) && code > 0 && code <= Code.unauthenticated;
+  throw new ApiError(isGrpcCode ? code : Code.unknown, message || `HTTP status ${response.status}`);
 }
 
 /**
