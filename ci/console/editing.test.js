@@ -245,6 +245,32 @@ test('a draft survives Escape and a visit to another page, until it is discarded
   });
 });
 
+test('a new key keeps its name, and ignores a conversion that ends after Escape', async () => {
+  await open('late', async (page) => {
+    await steps(page, 'New key');
+    await page.locator('dialog').getByLabel('Key', { exact: true }).fill('late/name');
+    await page.keyboard.press('Escape');
+    await see(page, '.draft', 'the new key late/name');
+    await steps(page, 'Continue');
+    await field(page).fill('text');
+    let release;
+    const released = new Promise((resolve) => (release = resolve));
+    await page.route('**/console/draft', (route) => released.then(() => route.continue()), { times: 1 });
+    const request = page.waitForRequest('**/console/draft');
+    await page.getByLabel('Edit in base64').click();
+    const conversion = await request;
+    await page.keyboard.press('Escape');
+    await closed(page);
+    await steps(page, 'Continue');
+    release();
+    await (await conversion.response())?.finished();
+    await type(page, -1, 'more');
+    await steps(page, 'Review', 'Create');
+    await closed(page);
+    assert.equal(String(await stored('late/name')), 'textmore');
+  });
+});
+
 test('a retry after a lost reply never claims that nothing was written', async () => {
   await member.put('lost', 'old');
   await open('lost', async (page) => {
@@ -273,7 +299,7 @@ test('a retry after a lost reply never claims that nothing was written', async (
     await see(page, '.facts', 'Version5');
 
     await closed(page);
-    await loseReply(page);
+    await loseReply(page, (route) => route.fulfill({ status: 504, json: { code: 504, message: 'upstream timeout' } }));
     await steps(page, 'Delete', 'Delete');
     await see(page, 'dialog', 'may or may not have been applied');
     await steps(page, 'Delete');

@@ -41,13 +41,19 @@ export async function findDraft(key, opened, signal) {
  * Lets the user edit a draft and confirm the put. Resolves to whether it was saved. An edited draft stays in `drafts`
  * until then, however the dialog closes.
  * @param {Draft} draft
- * @param {AbortSignal} signal
+ * @param {AbortSignal} pageSignal
  */
-export async function editDraft(draft, signal) {
+export async function editDraft(draft, pageSignal) {
   const { opened } = draft;
+  // A conversion must end with its editor. Otherwise it could change the notation of a draft that has been reopened.
+  const closed = new AbortController();
+  const signal = AbortSignal.any([pageSignal, closed.signal]);
   const name = h('input', { ...VERBATIM, value: escapeKey(draft.key), required: true, readonly: !!opened });
   name.setSelectionRange(name.value.length, name.value.length);
-  name.oninput = () => (draft.key = parseKey(name.value));
+  name.oninput = () => {
+    draft.key = parseKey(name.value);
+    draft.isEdited = true;
+  };
   const editor = valueEditor(draft, signal);
   (opened ? editor.field : name).autofocus = true;
   editor.field.setSelectionRange(0, 0);
@@ -85,6 +91,7 @@ export async function editDraft(draft, signal) {
   drafts.add(draft);
   const title = opened ? 'Edit key' : 'New key';
   const isSaved = await showDialog({ title, content, action: 'Review', dismissal: 'Close', isWide: true, submit });
+  closed.abort();
   if (!draft.isEdited) drafts.delete(draft);
   return isSaved;
 }
