@@ -15,6 +15,9 @@ const WINDOW: usize = 2000;
 const LINES: Unit = Unit { is_end: |c| c == '\n', gap_bytes_max: 0, changes_max: 300 };
 const CHARACTERS: Unit = Unit { is_end: |_| true, gap_bytes_max: 3, changes_max: 50 };
 
+/// After this many changes of characters in all lines, changed lines are marked as a whole. That bounds the number of parts.
+const DETAILS_MAX: usize = 1000;
+
 const UNCHANGED: Excerpt = Excerpt { lines: 3, bytes: 160 };
 const CHANGED: Excerpt = Excerpt { lines: 200, bytes: 16 << 10 };
 
@@ -47,7 +50,7 @@ pub fn compare(before: &[u8], after: &[u8]) -> (Notation, Vec<Block>) {
     let notation = Notation::of_both(before, after);
     let (old, new) = (notation.show(before), notation.show(after));
     let deadline = Instant::now() + TIMEOUT;
-    let (mut blocks, mut shown) = (Vec::new(), 0);
+    let (mut blocks, mut shown, mut details) = (Vec::new(), 0, 0);
     let mut add = |mark: char, text: &str, changed: &[Range<usize>]| {
         if !text.is_empty() {
             blocks.push(Block { mark, parts: parts(text, changed) });
@@ -57,7 +60,12 @@ pub fn compare(before: &[u8], after: &[u8]) -> (Notation, Vec<Block>) {
         add(' ', &old[shown..removed.start], &[]);
         shown = removed.end;
         let (removed, added) = (&old[removed], &new[added]);
-        let (in_removed, in_added): (Vec<_>, Vec<_>) = CHARACTERS.changes(removed, added, deadline).into_iter().unzip();
+        let changes = match details < DETAILS_MAX {
+            true => CHARACTERS.changes(removed, added, deadline),
+            false => vec![(0..removed.len(), 0..added.len())],
+        };
+        details += changes.len();
+        let (in_removed, in_added): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
         add('-', removed, &in_removed);
         add('+', added, &in_added);
     }
@@ -172,6 +180,13 @@ fn common_bytes<'a>(old: impl Iterator<Item = &'a str>, new: impl Iterator<Item 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_small_changes_give_a_bounded_number_of_parts() {
+        let text = |word: &str| String::from_iter((0..300).map(|line| format!("{line}\n{}\n", word.repeat(50))));
+        let (_, blocks) = compare(text("a-same-").as_bytes(), text("b-same-").as_bytes());
+        assert!(blocks.iter().map(|block| block.parts.len()).sum::<usize>() < 6 * DETAILS_MAX);
+    }
 
     /// Returns each changed text after the mark of its block.
     fn changed(before: &str, after: &str) -> Vec<String> {
