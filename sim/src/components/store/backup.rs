@@ -11,7 +11,7 @@ use quorate_core::request::{KeyRange, KeyValue, RangeRequest};
 use quorate_core::rng::Rng;
 use quorate_core::rows::{MemRows, RowWrite, Rows};
 use quorate_core::store::{self, Change, ChangeWindow, History, Import, Members, Store, ValueParts, View};
-use quorate_core::{Blob, LogIndex, Revision, Term, v2};
+use quorate_core::{Blob, LogIndex, Revision, Term, quota, v2};
 use quorate_etcd::snapshot::{EtcdFile, Export, RaftPosition};
 use quorate_jepsen::model::{self, Model};
 
@@ -59,7 +59,9 @@ pub(in crate::components) fn round_trip(
     let alarms = view.alarms().filter(|alarm| alarm.excluded().is_none());
     same!("the restored alarms", Vec::from_iter(restored.alarms()), alarms.collect::<Vec<_>>());
     same!("the restored v2 data", Vec::from_iter(restored.v2().rows()), view.v2().rows().collect::<Vec<_>>());
-    same!("whether the restored store needs v2", restored.feature_level() == v2::LEVEL, v2.rows().next().is_some());
+    let has_quotas = members.is_none() && !view.quotas().all().is_empty();
+    let levels = [v2.rows().next().map(|_| v2::LEVEL), has_quotas.then_some(quota::LEVEL)];
+    same!("the restored level", restored.feature_level(), levels.into_iter().flatten().max().unwrap_or_default());
     // etcd's format has no checkpoint of 0 seconds.
     let mut leases = view.all_leases();
     leases.iter_mut().for_each(|lease| lease.remaining = lease.remaining.filter(|ttl| ttl.0 > 0));
