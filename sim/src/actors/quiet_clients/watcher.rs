@@ -24,13 +24,15 @@ pub(super) struct QuietWatcher {
     canceled: Vec<Watcher>,
     /// The store's revision when the holder finished. The client waits for a progress notification that covers it.
     goal: Option<Revision>,
+    /// The start revision of the current watch.
+    start: Option<Revision>,
     is_done: bool,
 }
 
 impl QuietWatcher {
     pub(super) fn new(link: usize) -> Self {
         let watch = WatchConnection::checked(KeyRange::Key(KEY.into()), Revision(1), 0);
-        Self { link, watch, canceled: Vec::new(), goal: None, is_done: false }
+        Self { link, watch, canceled: Vec::new(), goal: None, start: None, is_done: false }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -54,7 +56,9 @@ impl QuietWatcher {
 
     pub(super) fn step(&mut self, env: &mut Env, oracles: &Oracles, now: Nanos, is_holder_done: bool) {
         if is_holder_done {
-            self.goal.get_or_insert(oracles.history.recorded_revision);
+            let goal = *self.goal.get_or_insert(oracles.history.recorded_revision);
+            // As in etcd, a watch gets no progress notification before its start. The client has seen all earlier events.
+            self.is_done |= self.start.is_some_and(|start| start > goal);
         }
         if self.is_done || !may_stay(env, oracles, self.watch.member) {
             self.close(env, now);
@@ -63,6 +67,7 @@ impl QuietWatcher {
             && !self.watch.connected
             && let Some(member) = draw_member(env, oracles, self.link)
         {
+            self.start = self.watch.watcher.next;
             let requests = vec![self.watch.connect(member, self.watch.connection + 1)];
             let (subscription, token) = (self.subscription(env), env.identity(now, self.link));
             self.send(env, now, Event::Subscribe { member, subscription, token, requests });
