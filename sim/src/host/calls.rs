@@ -33,6 +33,10 @@ impl Host<'_> {
         let machine = &self.env.machines[member];
         let (local, wall) = (machine.clock.read(now), machine.wall.read(now));
         self.oracles.record_arrival(self.env, now, member, call, local);
+        // A call that the audit does not check also keeps its session alive, and other clients may share that session.
+        if let Some(token) = token.clone() {
+            self.oracles.audit.observe_token_use(member, token, local);
+        }
         if let Some(reads) = &mut self.oracles.reads {
             reads.observe_call(now, member, call);
         }
@@ -65,8 +69,10 @@ impl Host<'_> {
             return Ok(());
         };
         let (call, built_in) = (resumed.call(), resumed.built_in());
+        if let Some(token) = resumed.token() {
+            self.oracles.audit.observe_token_use(member, token, local);
+        }
         let progress = process.finish(local, resumed);
-        self.oracles.audit.observe_call_progress(call.client, call.call, member, local);
         match progress {
             CallProgress::Answered(answer) => self.answer(now, member, call, answer, built_in)?,
             CallProgress::Waiting => {}

@@ -185,13 +185,6 @@ impl Audit {
         }
     }
 
-    /// A member has done a part of this call, and thereby used its session.
-    pub(crate) fn observe_call_progress(&mut self, client: usize, call: u64, member: usize, time: Instant) {
-        if let Some(Call { token: Some(token), .. }) = self.calls.get(&(client, call)) {
-            self.observe_token_use(member, Token::clone(token), time);
-        }
-    }
-
     /// A client sends a request.
     pub(crate) fn observe_request(
         &mut self,

@@ -76,6 +76,11 @@ impl CompactionWaiters {
 }
 
 impl ResumedCall {
+    /// Returns the token that the call was sent with.
+    pub(crate) fn token(&self) -> Option<Token> {
+        self.token.clone()
+    }
+
     /// A call that consensus has answered.
     pub(super) fn answered(call: ActiveCall, id: RequestId, answer: Result<Response, Error>) -> Self {
         Self { id: call.id, token: call.token, next: Next::Answer(call.call, id, answer) }
