@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_api::quorate::usage::v1::{Entry, UsageRequest, UsageResponse};
 use quorate_core::command::Command;
+use quorate_core::quota::{Group, Rules};
 use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rng::Rng;
 use quorate_core::store::Change;
@@ -45,6 +46,7 @@ pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Outcome {
         let (depth, limit) = (one_of(rng, &[0, 1, 2, 3, DEPTH_MAX]), one_of(rng, &[0, 1, 3, LIMIT_MAX]));
         let mut request = UsageRequest { prefix: name(rng, length).into(), depth, limit };
         let mut expected = UsageResponse { revision: view.revision().0, ..recount(&changes, namespace, &request) };
+        add_limits(&mut expected, namespace, view.quotas());
         if length == 0 && namespace.is_empty() {
             expected.lease_bytes = (member.model.leases().len() * QUOTA_BYTES) as u64;
             expected.v2_bytes = view.v2().bytes();
@@ -63,6 +65,19 @@ pub(super) fn check_usage(member: &mut Standalone, rng: &mut Rng) -> Outcome {
 
 fn name(rng: &mut Rng, length: u64) -> Vec<u8> {
     (0..length).map(|_| one_of(rng, b"//a\xff")).collect()
+}
+
+/// Gives each entry the lowest limit that a rule sets for exactly its keys.
+fn add_limits(usage: &mut UsageResponse, namespace: &str, rules: &Rules) {
+    let prefixes = usage.prefixes.iter_mut().chain(&mut usage.total).map(|entry| (entry, false));
+    let keys = usage.largest_keys.iter_mut().chain(&mut usage.most_rewritten_keys).map(|entry| (entry, true));
+    for (entry, is_key) in prefixes.chain(keys) {
+        let name = [namespace.as_bytes(), &entry.name].concat();
+        let group = if is_key { Group::Key(&name) } else { Group::Prefix(&name) };
+        let matching = rules.all().iter().filter(|rule| name.starts_with(&rule.scope.prefix));
+        let limits = matching.filter(|rule| rule.scope.group_of(&name) == group).map(|rule| rule.limit_bytes);
+        entry.limit_bytes = limits.min().unwrap_or(0);
+    }
 }
 
 /// Returns the lists and the total that a client of `namespace` must see. `changes` count against the quota.
