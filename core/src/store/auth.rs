@@ -3,6 +3,7 @@
 mod authorize;
 mod change;
 mod named;
+mod permitted;
 mod spans;
 
 use alloc::collections::{BTreeMap, BTreeSet};

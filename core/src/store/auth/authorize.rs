@@ -5,9 +5,10 @@
 //! no longer applies. Alarms are checked separately, in `store/alarm.rs`.
 
 use super::super::View;
-use super::{Auth, User, spans};
+use super::permitted::Permitted;
+use super::{Auth, User};
 use crate::LeaseId;
-use crate::auth::{AuthCommand, AuthRevision, Author, ROOT};
+use crate::auth::{AuthCommand, AuthRevision, Author};
 use crate::command::Command;
 use crate::error::Error;
 use crate::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
@@ -86,7 +87,7 @@ impl View {
             return Err(Error::AuthOldRevision);
         }
         let user = user.ok_or(Error::PermissionDenied)?;
-        if is_root || self.allows(&UserAccess { auth, user }, keys) { Ok(()) } else { Err(Error::PermissionDenied) }
+        if is_root || self.allows(&UserAccess::new(auth, user), keys) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
     /// Checks a call on the member that has received it. Unlike [`View::authorize`], this never runs when a command is
@@ -190,11 +191,11 @@ impl View {
     }
 
     fn can_write_lease(&self, access: &UserAccess, id: LeaseId) -> bool {
-        spans::cover_keys(access.roles().map(|role| &role.writes), |from| self.leases.first_key(id, from))
+        access.writes.covers_keys(|from| self.leases.first_key(id, from))
     }
 
     fn can_read_lease(&self, access: &UserAccess, id: LeaseId) -> bool {
-        spans::cover_keys(access.roles().map(|role| &role.reads), |from| self.leases.first_key(id, from))
+        access.reads.covers_keys(|from| self.leases.first_key(id, from))
     }
 }
 
@@ -204,22 +205,23 @@ fn allows_delete(access: &UserAccess, delete: &DeleteRangeRequest) -> bool {
 
 /// The keys that a user's roles give access to.
 struct UserAccess<'a> {
-    auth: &'a Auth,
-    user: &'a User,
+    reads: Permitted<'a>,
+    writes: Permitted<'a>,
 }
 
-impl UserAccess<'_> {
+impl<'a> UserAccess<'a> {
+    fn new(auth: &'a Auth, user: &'a User) -> Self {
+        Self {
+            reads: Permitted::new(auth, user, |role| &role.reads),
+            writes: Permitted::new(auth, user, |role| &role.writes),
+        }
+    }
+
     fn can_read(&self, range: &KeyRange) -> bool {
-        spans::cover(self.roles().map(|role| &role.reads), range)
+        self.reads.covers(range)
     }
 
     fn can_write(&self, range: &KeyRange) -> bool {
-        spans::cover(self.roles().map(|role| &role.writes), range)
-    }
-
-    fn roles(&self) -> impl Iterator<Item = &super::Role> + Clone {
-        // Skip the root role. It may not exist, and the caller has already allowed everything for its users.
-        let names = self.user.roles.iter().filter(|name| *name != ROOT);
-        names.filter_map(|name| self.auth.roles.get(name))
+        self.writes.covers(range)
     }
 }

@@ -1,4 +1,4 @@
-//! Represents permissions as sets of key spans, and checks whether the union of several sets covers a range.
+//! Represents permissions as sets of key spans, and checks whether spans cover a range.
 
 use alloc::vec::Vec;
 
@@ -48,26 +48,29 @@ impl Spans {
         Self(merged)
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Span> {
+        self.0.iter()
+    }
+
     /// Returns the span that contains `key`.
-    fn around(&self, key: &[u8]) -> Option<&Span> {
+    pub(super) fn around(&self, key: &[u8]) -> Option<&Span> {
         let before = self.0.partition_point(|(start, _)| &start[..] <= key).checked_sub(1)?;
         let span = &self.0[before];
         span.1.as_ref().is_none_or(|end| &end[..] > key).then_some(span)
     }
 }
 
-/// Whether the union of `sets` contains every key of `range`. For an empty range, the union must contain the start key.
-pub(super) fn cover<'a>(sets: impl Iterator<Item = &'a Spans> + Clone, range: &KeyRange) -> bool {
+/// Whether every key of `range` is in a span. For an empty range, the start key must be. `around` returns any span that
+/// contains its argument.
+pub(super) fn cover<'a>(around: impl Fn(&[u8]) -> Option<&'a Span>, range: &KeyRange) -> bool {
     let mut from: &[u8] = range.start();
     loop {
-        let mut farthest: Option<&Blob> = None;
-        for (_, end) in sets.clone().filter_map(|set| set.around(from)) {
-            match end {
-                None => return true,
-                Some(end) => farthest = farthest.max(Some(end)),
-            }
-        }
-        let Some(covered) = farthest else { return false };
+        let Some((_, covered)) = around(from) else { return false };
+        let Some(covered) = covered else { return true };
         match range {
             KeyRange::Key(_) => return true,
             KeyRange::Bounded { end, .. } if covered >= end => return true,
@@ -76,15 +79,15 @@ pub(super) fn cover<'a>(sets: impl Iterator<Item = &'a Spans> + Clone, range: &K
     }
 }
 
-/// Whether the union of `sets` contains every key of a sorted set. `first_key` returns the set's lowest key that is not
+/// Whether every key of a sorted set is in a span that `around` returns. `first_key` returns the set's lowest key that is not
 /// below its argument. It is called once per span that contains keys, however many keys there are.
 pub(super) fn cover_keys<'a>(
-    sets: impl Iterator<Item = &'a Spans> + Clone,
+    around: impl Fn(&[u8]) -> Option<&'a Span>,
     first_key: impl Fn(&[u8]) -> Option<Blob>,
 ) -> bool {
     let mut from: &[u8] = &[];
     while let Some(key) = first_key(from) {
-        match sets.clone().find_map(|set| set.around(&key)) {
+        match around(&key) {
             None => return false,
             Some((_, None)) => return true,
             Some((_, Some(end))) => from = end,
@@ -105,6 +108,10 @@ mod tests {
         Spans::merge(spans.iter().map(|(key, end)| span(&Blob::from(*key), &Blob::from(*end))))
     }
 
+    fn any_of<'a>(sets: &'a [Spans]) -> impl Fn(&[u8]) -> Option<&'a Span> {
+        move |key| sets.iter().find_map(|set| set.around(key))
+    }
+
     fn bounded(start: &'static str, end: &'static str) -> KeyRange {
         KeyRange::Bounded { start: start.into(), end: end.into() }
     }
@@ -112,7 +119,7 @@ mod tests {
     #[test]
     fn adjacent_spans_of_different_roles_cover_a_range_together() {
         let spans = [of(&[("a", "b"), ("c", "d"), ("x", "\0")]), of(&[("b", "c"), ("d", "")])];
-        let covered = |range: KeyRange| cover(spans.iter(), &range);
+        let covered = |range: KeyRange| cover(any_of(&spans), &range);
         assert!(covered(bounded("a", "d")));
         assert!(covered(bounded("a", "d\0")), "the single key d touches");
         assert!(!covered(bounded("a", "d\0\0")));
@@ -130,7 +137,7 @@ mod tests {
         let spans = [of(&[("a", "c"), ("x", "\0")]), of(&[("b", "d"), ("m", "")])];
         let check = |keys: &[&'static str]| {
             let lookups = core::cell::Cell::new(0);
-            let is_covered = cover_keys(spans.iter(), |from| {
+            let is_covered = cover_keys(any_of(&spans), |from| {
                 lookups.set(lookups.get() + 1);
                 keys.iter().find(|key| key.as_bytes() >= from).map(|key| Blob::from(*key))
             });
@@ -150,8 +157,8 @@ mod tests {
 
     #[test]
     fn no_permission_covers_no_key() {
-        assert!(!cover([Spans::default()].iter(), &KeyRange::Key("a".into())));
-        assert!(!cover([].iter(), &KeyRange::From("\0".into())));
+        assert!(!cover(any_of(&[Spans::default()]), &KeyRange::Key("a".into())));
+        assert!(!cover(any_of(&[]), &KeyRange::From("\0".into())));
     }
 
     proptest! {
@@ -185,7 +192,7 @@ mod tests {
                 let range = KeyRange::Bounded { start: key(start), end: key(end) };
                 (range, (start..end).all(|n| allowed[usize::from(n)]))
             };
-            prop_assert_eq!(cover(sets.iter(), &range), expected);
+            prop_assert_eq!(cover(any_of(&sets), &range), expected);
         }
     }
 }
