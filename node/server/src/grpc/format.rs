@@ -99,7 +99,8 @@ impl Format {
         let start = buffer.len();
         if let Self::Gzip = self {
             buffer.extend([0; PREFIX_BYTES]);
-            let mut gzip = GzEncoder::new(&mut *buffer, Compression::default());
+            // The default level takes several times as long, and saves few more bytes.
+            let mut gzip = GzEncoder::new(&mut *buffer, Compression::fast());
             let mut message = Parts::new(length, &mut encode).reader();
             io::copy(&mut message, &mut gzip).and_then(|_| gzip.try_finish()).expect("writing to memory cannot fail");
         } else {
