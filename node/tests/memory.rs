@@ -117,3 +117,20 @@ async fn a_small_member_steps_aside_and_returns_after_a_compaction() {
     wait_for("the small member returns", &nodes[0], async || reports(r#""health":"true""#)).await;
     nodes[0].kv().await.put(put(0, 0)).await.unwrap();
 }
+
+/// A thread keeps the memory of the replies that it has built until it exits.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_threads_that_have_built_large_replies_exit() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = &mut cluster(directory.path(), 1)[0];
+    node.start_and_wait();
+    let mut kv = node.kv().await;
+    kv.put(pb::PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..Default::default() }).await.unwrap();
+    let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
+    wait_for("a thread builds a reply", node, async || {
+        kv.range(get.clone()).await.unwrap();
+        node.threads("quorate-task") > 0
+    })
+    .await;
+    wait_for("the threads exit", node, async || node.threads("quorate-task") == 0).await;
+}

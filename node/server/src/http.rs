@@ -7,7 +7,7 @@ mod metrics;
 mod profile;
 
 use std::fmt::Display;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -19,7 +19,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use quorate_etcd::peer::http::{version_while_following, version_without_etcd};
 use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 pub(crate) use self::debug::DebugPages;
@@ -31,6 +31,7 @@ use crate::listener::drain::DrainedBody;
 use crate::listener::fallback::get;
 use crate::listener::{CommonName, Routes, not_found};
 use crate::migration::Migration;
+use crate::runtime::threads::SideThread;
 
 /// The version of Quorate itself.
 pub(crate) const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -128,8 +129,7 @@ pub(crate) fn metrics_router(server: &Arc<Server>) -> Router {
 /// mappings, and may wait for a lock that another thread holds during a page fault.
 pub(crate) async fn render(page: impl FnOnce() -> Response + Send + 'static) -> Response {
     /// One thread builds all pages, because each thread that has built the metrics keeps 2 to 3 MB of freed memory.
-    static POOL: LazyLock<Runtime> =
-        LazyLock::new(|| Builder::new_current_thread().max_blocking_threads(1).build().expect("it has no I/O driver"));
+    static THREAD: SideThread = SideThread::new();
     /// Limits the work that a flood of requests can queue.
     static RENDERING: Semaphore = Semaphore::const_new(2);
     const TIMEOUT: Duration = Duration::from_secs(60);
@@ -141,7 +141,7 @@ pub(crate) async fn render(page: impl FnOnce() -> Response + Send + 'static) -> 
             let _context = runtime.enter(); // The process metrics count its tasks.
             page()
         };
-        POOL.spawn_blocking(build).await
+        THREAD.run(build).await
     };
     match tokio::time::timeout(TIMEOUT, rendered).await {
         Ok(Ok(page)) => page,

@@ -42,6 +42,7 @@ use crate::migration::archive::Archive;
 use crate::migration::{Migration, Stage};
 use crate::peer::etcd::Transport;
 use crate::peer::{self, Directory, exclusion};
+use crate::runtime::threads::SideThread;
 use crate::runtime::{Following, Member, Parts};
 use crate::task;
 use crate::telemetry::activity::Activity;
@@ -384,10 +385,11 @@ impl Running {
     pub fn while_turning(&self, interval: Duration, alive: fn()) -> Boxed<'static, ()> {
         let member = self.member.clone();
         Box::pin(async move {
+            static THREAD: SideThread = SideThread::new();
             loop {
                 let member = member.clone();
                 // This blocks forever if the driver is stuck.
-                let _ = tokio::task::spawn_blocking(move || member.is_turning().then(alive)).await;
+                let _ = THREAD.run(move || member.is_turning().then(alive)).await;
                 tokio::time::sleep(interval).await;
             }
         })

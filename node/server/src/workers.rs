@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 
 use quorate_member::budget::{Client, Cost, Turns};
+use quorate_system::heap;
 use tokio::sync::{Notify, oneshot};
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -102,6 +103,8 @@ impl Workers {
                     turns.finish(&client, cost);
                     next = turns.start();
                 }
+                // A few jobs per second keep all threads from exiting.
+                heap::collect_if_due();
             });
         }
     }

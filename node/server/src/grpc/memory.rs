@@ -15,6 +15,7 @@ use quorate_system::heap;
 use quorate_system::memory::{Memory, Meter};
 
 use super::{Caller, Server};
+use crate::runtime::threads::SideThread;
 
 /// The interval between measurements while the clients or the index hold much of the memory.
 const SHORT_INTERVAL: Duration = Duration::from_millis(10);
@@ -133,9 +134,9 @@ impl Server {
     }
 
     async fn measure_process(self: &Arc<Self>) -> u64 {
+        static THREAD: SideThread = SideThread::new();
         let server = Arc::clone(self);
-        // The task is canceled only when the runtime shuts down.
-        tokio::task::spawn_blocking(move || server.memory.process_bytes()).await.unwrap_or(UNMEASURED_BYTES)
+        THREAD.run(move || server.memory.process_bytes()).await.expect("a measurement does not panic")
     }
 
     /// Frees memory for a reply of `bytes` if clients hold it, because such a reply can be built between two measurements.

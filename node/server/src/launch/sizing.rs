@@ -1,6 +1,5 @@
 //! Resizes a running member when its memory changes.
 
-use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,11 +7,11 @@ use quorate_member::applier::Applier;
 use quorate_member::sizing::Sizing;
 use quorate_storage::fjall::FjallBackends;
 use quorate_system::memory::Memory;
-use tokio::task::spawn_blocking;
 use tracing::info;
 
 use crate::config::sizes;
 use crate::grpc::Server;
+use crate::runtime::threads::SideThread;
 
 /// The interval at which the memory limit is read.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -30,12 +29,11 @@ pub(super) fn for_applier(sizing: Sizing) -> impl FnMut(&mut Applier<FjallBacken
 
 /// Resizes the rest of the member whenever its memory changes. It never returns.
 pub(super) async fn follow_memory(sizing: Sizing, server: Arc<Server>) {
+    static THREAD: SideThread = SideThread::new();
     let mut sized_for = Memory::of_process();
     loop {
         // On old kernels, a read of `memory.stat` can take seconds.
-        let memory = spawn_blocking(Memory::refresh).await;
-        // The runtime cancels the read when it shuts down.
-        let memory = memory.unwrap_or_else(|error| error.try_into_panic().map_or(sized_for, |it| resume_unwind(it)));
+        let memory = THREAD.run(Memory::refresh).await.expect("reading the limits does not panic");
         if std::mem::replace(&mut sized_for, memory) != memory {
             let sizes = sizes(sizing, memory);
             server.memory.resize(sizes.memory);
