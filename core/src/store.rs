@@ -49,6 +49,7 @@ mod operation;
 mod prefix_quota;
 mod quota;
 mod range;
+mod read_ahead;
 mod records;
 mod revisions;
 mod rows;
@@ -83,6 +84,7 @@ pub use export::ChangeWindow;
 pub use export::{Change, ChangeSize};
 pub use import::{History, Import, ImportError, Imported, import};
 pub use prefix_quota::{GroupSize, Growth};
+pub use read_ahead::ReadAhead;
 pub use tombstones::Tombstones;
 pub use value_parts::ValueParts;
 

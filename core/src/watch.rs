@@ -19,6 +19,7 @@
 //! # Memory and backpressure
 //!
 //! Memory is bounded by [`Config::ring_bytes_max`], plus one pass, plus unfinished batches of the size of eight passes,
+//! plus the values that history reads load [ahead](crate::store::ReadAhead), up to twice the size of the ring,
 //! plus [`Config::stream_bytes_max`] and one response per stream.
 //!
 //! A stream is *full* when `stream_bytes_max` bytes have been sent but not yet reported as
@@ -165,6 +166,15 @@ pub enum Input {
     },
     /// The time has reached [`WatchHub::deadline`].
     Wake,
+}
+
+impl Input {
+    /// Whether several consecutive inputs like this one need only one catch-up pass, after the last of them. Clients that
+    /// reconnect send thousands, and a pass costs about as much for one watcher as for hundreds.
+    #[must_use]
+    pub fn shares_pass(&self) -> bool {
+        matches!(self, Self::Open(_) | Self::Create(..) | Self::Taken(..))
+    }
 }
 
 /// An action that [`WatchHub::step`] asks the driver to perform.
@@ -344,6 +354,19 @@ impl WatchHub {
     /// # Panics
     /// If `now` is earlier than in the previous step, or if the input violates a requirement documented in [`Input`].
     pub fn step(&mut self, now: Instant, input: Input, previous: &dyn Previous, out: &mut Vec<Output>) {
+        self.step_without_pass(now, input, previous, out);
+        self.ring.expire(now);
+        self.catch_up(previous, out);
+        self.send_due_progress(out);
+        self.check();
+    }
+
+    /// Handles one input as [`WatchHub::step`] does, but leaves the catch-up pass and the timers to the next step. See
+    /// [`Input::shares_pass`].
+    ///
+    /// # Panics
+    /// See [`WatchHub::step`].
+    pub fn step_without_pass(&mut self, now: Instant, input: Input, previous: &dyn Previous, out: &mut Vec<Output>) {
         assert!(now >= self.now, "clock ran backwards: {now:?} < {:?}", self.now);
         self.now = now;
         match input {
@@ -362,10 +385,6 @@ impl WatchHub {
             Input::HistoryCompacted { job, compacted } => self.history_compacted(job, compacted, out),
             Input::Wake => {}
         }
-        self.ring.expire(now);
-        self.catch_up(previous, out);
-        self.send_due_progress(out);
-        self.check();
     }
 
     /// Returns the time by which the driver must send [`Input::Wake`]. If more work is ready now, this is the time of

@@ -13,9 +13,9 @@ use quorate_core::request::{
     Compare, CompareResult, CompareTarget, KeyRange, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_core::store::TooNew;
-use quorate_core::{Blob, BootId, FeatureLevel, Generation, LogIndex, NodeId, Term, watch};
+use quorate_core::{Blob, BootId, FeatureLevel, Generation, LogIndex, NodeId, Revision, StreamId, Term, watch};
 use quorate_member::applier::io::Effects;
-use quorate_member::applier::{Applier, Config, FLUSH_BYTES, Input, OpenError, Slices};
+use quorate_member::applier::{Applier, Config, FLUSH_BYTES, HistoryRead, Input, OpenError, Slices};
 use quorate_member::backend::Backend as _;
 use quorate_storage::fjall::{FjallBackends, Options};
 
@@ -248,4 +248,63 @@ fn a_build_that_is_too_old_stops_and_leaves_the_data_to_a_newer_one() {
     assert!(is_too_new(&turn(&mut old, vec![Input::Restore { index, generation: Generation(2) }]).err().unwrap()));
     drop(old);
     assert_eq!(open(2, feature_level_max).unwrap().applied(), index);
+}
+
+/// Runs turns and their history reads until `inputs` lead to no more reads. Returns the responses and the number of reads.
+fn serve_watchers(applier: &mut Applier<FjallBackends>, mut inputs: VecDeque<Input>) -> (Vec<watch::Response>, usize) {
+    let (mut responses, mut reads) = (Vec::new(), 0);
+    while !inputs.is_empty() || applier.watchers().lagging > 0 {
+        let mut effects = Effects::default();
+        applier.run_turn(quorate_core::Instant(1), &mut inputs, &mut effects).unwrap();
+        reads += effects.history.len();
+        inputs.extend(effects.watch.iter().map(|(stream, it)| Input::Watch(watch::Input::Taken(*stream, it.bytes()))));
+        inputs.extend(effects.history.into_iter().map(HistoryRead::run));
+        responses.extend(effects.watch.into_iter().map(|(_, response)| response));
+    }
+    (responses, reads)
+}
+
+fn watch_from_start(range: KeyRange, prev_kv: bool) -> Input {
+    let create = watch::Create {
+        range: Some(range),
+        start: Some(Revision(1)),
+        id: None,
+        progress_notify: false,
+        no_put: false,
+        no_delete: false,
+        prev_kv,
+        fragment: false,
+    };
+    Input::Watch(watch::Input::Create(StreamId(1), create))
+}
+
+/// Returns an applier with 300 puts of 10 kB, of which the ring has the last few, and with an open stream.
+fn with_history(folder: &tempfile::TempDir, history_bytes_max: u64) -> Applier<FjallBackends> {
+    let backends = FjallBackends::new(folder.path(), Options { memtable_bytes: 1 << 20, cache_bytes: 1 << 20 });
+    let mut config = config();
+    config.watch = watch::Config { ring_bytes_max: 200_000, history_bytes_max, ..config.watch };
+    let mut applier = Applier::open(config, backends.unwrap(), Generation(1)).unwrap();
+    let puts = Input::Apply((1..=300).map(|index| put(LogIndex(index), 10_000)).collect());
+    serve_watchers(&mut applier, [puts, Input::Watch(watch::Input::Open(StreamId(1)))].into());
+    applier
+}
+
+#[test]
+fn watchers_that_resume_together_share_one_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let creates = (0..100).map(|_| watch_from_start(KeyRange::Key("quiet".into()), false));
+    let (responses, reads) = serve_watchers(&mut with_history(&folder, 1 << 20), creates.collect());
+    assert_eq!((responses.len(), reads), (100, 1));
+}
+
+#[test]
+fn a_replay_that_reads_ahead_has_each_value_and_previous_value() {
+    let folder = tempfile::tempdir().unwrap();
+    let create = watch_from_start(KeyRange::From("k".into()), true);
+    let (responses, reads) = serve_watchers(&mut with_history(&folder, 30_000), [create].into());
+    assert!(reads > 50, "{reads}");
+    let events = responses.iter().flat_map(|response| &response.events);
+    let found = events.map(|it| (it.event.kv.value.to_vec(), it.prev_kv.as_ref().map(|kv| kv.value.to_vec())));
+    let value = |index: u64| vec![u8::try_from(index % 251).unwrap(); 10_000];
+    assert!(found.eq((1..=300).map(|index| (value(index), (index > 10).then(|| value(index - 10))))));
 }

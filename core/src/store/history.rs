@@ -53,8 +53,8 @@ impl View {
         self.history_within(rows, (from, through), (bytes_max, u64::MAX), previous, &|_| true)
     }
 
-    /// Reads events as [`View::history`] does, but omits those whose keys are not wanted, without reading their values.
-    /// It stops before a revision that exceeds `revision_bytes_max`, even if that is the first revision.
+    /// Reads events as [`View::history`] does, but omits those whose keys are not wanted, without reading or counting
+    /// their values. It stops before a revision that exceeds `revision_bytes_max`, even if that is the first revision.
     ///
     /// # Errors
     /// See [`View::history`].
@@ -62,6 +62,20 @@ impl View {
     /// # Panics
     /// See [`View::history`].
     pub fn history_within(
+        &self,
+        rows: &dyn Rows,
+        revisions: (Revision, Revision),
+        limits: (u64, u64),
+        previous: bool,
+        is_wanted: &dyn Fn(&Blob) -> bool,
+    ) -> Result<(Vec<RevisionEvents>, Revision), Error> {
+        let (mut found, last) = self.history_without_values(rows, revisions, limits, previous, is_wanted)?;
+        self.read_values(rows, &mut found);
+        Ok((found, last))
+    }
+
+    /// Returns the result of [`View::history_within`] with empty values.
+    pub(crate) fn history_without_values(
         &self,
         rows: &dyn Rows,
         (from, through): (Revision, Revision),
@@ -79,7 +93,7 @@ impl View {
         }
         let whole = first.max(self.floor.next());
         let mut found: Vec<RevisionEvents> = Vec::new();
-        let (mut bytes, mut earlier_bytes, mut last) = (0, 0, through);
+        let (mut bytes, mut earlier_bytes, mut last, mut next_sub) = (0, 0, through, 0);
         let range = [rows::record(first, 0), rows::record(through.next(), 0)];
         rows.scan(&range[0], &range[1], &mut |key, row| {
             let (main, sub, record) = parse(key, row);
@@ -93,34 +107,38 @@ impl View {
                 let next = found.last().map_or(whole, |events| events.revision.next());
                 assert!(main == next || main == self.floor, "a record of revision {next} is missing before {main}");
                 found.push(RevisionEvents { revision: main, events: Vec::new() });
-                earlier_bytes = bytes;
+                (earlier_bytes, next_sub) = (bytes, 0);
             }
-            bytes += EVENT_BYTES + record.key.len() as u64 + record.put.map_or(0, |put| u64::from(put.value_bytes));
-            let event = event(main, sub, record);
-            // A value below the floor is never returned, even if its rows still exist.
-            let event = if main > self.floor { self.with_previous(event) } else { event };
-            bytes += if previous { event.previous_cost() } else { 0 };
+            assert!(sub == next_sub || main == self.floor, "a record of revision {main} is missing");
+            next_sub += 1;
+            bytes += EVENT_BYTES + record.key.len() as u64;
+            if is_wanted(&record.key) {
+                bytes += record.put.map_or(0, |put| u64::from(put.value_bytes));
+                let event = event(main, sub, record);
+                // A value below the floor is never returned, even if its rows still exist.
+                let event = if main > self.floor { self.with_previous(event) } else { event };
+                bytes += if previous { event.previous_cost() } else { 0 };
+                found.last_mut().expect("pushed above").events.push(event);
+            }
             if bytes - earlier_bytes > revision_bytes_max {
                 found.pop();
                 last = Revision(main.0 - 1);
                 return ControlFlow::Break(());
             }
-            let events = &mut found.last_mut().expect("pushed above").events;
-            assert!(sub as usize == events.len() || main == self.floor, "a record of revision {main} is missing");
-            events.push(event);
             ControlFlow::Continue(())
         });
         let seen = found.last().map_or(Revision(whole.0 - 1), |events| events.revision);
         assert!(seen >= last, "records of revisions {}..={last} are missing", seen.next());
-        found.retain_mut(|revision| {
-            revision.events.retain(|event| is_wanted(&event.kv.key));
-            !revision.events.is_empty()
-        });
+        found.retain(|revision| !revision.events.is_empty());
+        Ok((found, last))
+    }
+
+    /// Fills in the values of the events that [`View::history_without_values`] has `found`.
+    pub(crate) fn read_values(&self, rows: &dyn Rows, found: &mut [RevisionEvents]) {
         let values = Values::stored(rows);
         for event in found.iter_mut().flat_map(|events| &mut events.events).filter(|event| !event.deleted) {
             event.kv.value = values.value(&event.kv.key, event.kv.mod_revision, event.sub);
         }
-        Ok((found, last))
     }
 
     /// Calls `visit` with each stored event of `revision` and the size of its value. The events have neither a value nor a

@@ -318,6 +318,11 @@ pub(super) fn value_into(key: &[u8], main: Revision, sub: u32, row: &mut Vec<u8>
     fits
 }
 
+/// Whether `row` is the row key of a value.
+pub(super) fn is_value(row: &[u8]) -> bool {
+    matches!(row.first(), Some(&(VALUE | LONG_VALUE)))
+}
+
 /// Returns the main and sub revision in the row key of a value.
 pub(super) fn parse_value(row: &[u8]) -> Option<(Revision, u32)> {
     parse_record(row.last_chunk::<12>()?)

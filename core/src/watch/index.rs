@@ -19,7 +19,6 @@ pub(super) struct Index {
 }
 
 const FIRST: WatcherId = (StreamId(0), WatchId(i64::MIN));
-const LAST: WatcherId = (StreamId(u64::MAX), WatchId(i64::MAX));
 
 impl Index {
     /// Creates an empty index. `seed` affects only the shape of the tree.
@@ -56,8 +55,11 @@ impl Index {
 
     /// Calls `found` once for each watcher whose range contains `key`.
     pub(super) fn matches(&self, key: &Blob, found: &mut impl FnMut(WatcherId)) {
-        for (_, id) in self.exact.range((key.clone(), FIRST)..=(key.clone(), LAST)) {
-            found(*id);
+        // The search needs a clone of the key, which costs more than these comparisons.
+        let ends = self.exact.first().zip(self.exact.last());
+        if ends.is_some_and(|((first, _), (last, _))| first <= key && key <= last) {
+            let from_key = self.exact.range((key.clone(), FIRST)..);
+            from_key.take_while(|(other, _)| other == key).for_each(|(_, id)| found(*id));
         }
         stab(&self.ranges, key, found);
     }

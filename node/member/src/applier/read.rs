@@ -1,10 +1,11 @@
 //! Reads that run outside the applier's thread, because they would delay applying entries.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use quorate_core::replica::SnapshotId;
 use quorate_core::rows::Rows;
+use quorate_core::store::ReadAhead;
 use quorate_core::{Blob, JobId, Revision, watch};
 
 use super::{Input, Published};
@@ -23,6 +24,7 @@ pub(super) enum Read<S> {
         bytes_max: u64,
         previous: bool,
         keys: Box<watch::WatchedKeys>,
+        ahead: Arc<Mutex<ReadAhead>>,
         published: Arc<Published<S>>,
     },
     /// The next chunk of a snapshot for a follower: about `bytes` bytes of rows, starting at key `from`.
@@ -34,9 +36,10 @@ impl<S: Rows> HistoryRead<S> {
     #[must_use]
     pub fn run(self) -> Input {
         match self.0 {
-            Read::Events { job, from, through, bytes_max, previous, keys, published } => {
+            Read::Events { job, from, through, bytes_max, previous, keys, ahead, published } => {
                 let Published { view, rows, .. } = &*published;
-                let (result, unserved) = match keys.read(view, rows, (from, through), bytes_max, previous) {
+                let mut ahead = ahead.lock().expect("no holder panics");
+                let (result, unserved) = match keys.read(view, rows, &mut ahead, (from, through), bytes_max, previous) {
                     Ok((events, through, unserved)) => (watch::Input::History { job, through, events }, unserved),
                     Err(_) => (
                         watch::Input::HistoryCompacted { job, compacted: view.compacted() },
