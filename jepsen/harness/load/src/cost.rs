@@ -4,6 +4,7 @@
 mod calls;
 pub(crate) mod client;
 mod fixture;
+mod watchers;
 
 use std::collections::HashMap;
 use std::fs;
@@ -115,12 +116,15 @@ async fn measure_all(flags: &Flags, binary: &Path, keys: u32, dir: &Path) -> Res
             cluster.wait_until_serving(0, Duration::from_secs(60)).await?;
             client = Client::open(&cluster.endpoints()[0]).await?;
         }
-        let caller = if row.is_by_user { fixture::log_in(&client).await? } else { client.clone() };
+        let caller = match row.user {
+            Some(user) => fixture::log_in(&client, user).await?,
+            None => client.clone(),
+        };
         let pid = cluster.pids().next().ok_or_else(|| Failure::error("the server has exited"))?;
         let cost = measure(&row.action, &caller, pid).await;
         let cost =
             cost.map_err(|failure| Failure::error(format!("{}: {}", row.name, failure.message.unwrap_or_default())))?;
-        if row.is_by_user {
+        if row.user.is_some() {
             fixture::disable_auth(&client).await?;
         }
         needs_restart = cost.memory_bytes > NOISE_BYTES;

@@ -9,16 +9,17 @@ use tonic::Status;
 
 use super::client::{Call, Client};
 use super::fixture::{self, BIG_LEASE, KEYS_PER_ITEM, key, op, put, under};
+use super::watchers;
 
 /// One row of the table.
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) name: &'static str,
     pub(super) action: Action,
-    /// Whether the action changes a number of keys that grows with the store.
+    /// Whether the action involves a number of keys, roles or watchers that grows with the store.
     pub(super) changes_all: bool,
-    /// Whether authentication is enabled, and a user without the root role makes the calls.
-    pub(super) is_by_user: bool,
+    /// If set, authentication is enabled, and this user makes the calls.
+    pub(super) user: Option<&'static str>,
 }
 
 #[derive(Debug)]
@@ -29,6 +30,10 @@ pub(super) enum Action {
     Once(Call),
     /// This many clients wait for one lock.
     Contend(u32),
+    /// This many watchers of a quiet key resume from before as many events.
+    Resume(u32),
+    /// A watcher replays this many events.
+    Replay(u32),
 }
 
 impl Action {
@@ -44,6 +49,8 @@ impl Action {
             }
             Self::Once(call) => client.run(call).await,
             Self::Contend(waiters) => fixture::contend(client, *waiters).await,
+            Self::Resume(count) => watchers::resume(client, *count).await,
+            Self::Replay(events) => watchers::replay(client, *events).await,
         }
     }
 }
@@ -53,20 +60,24 @@ fn row(name: &'static str, method: &str, request: impl prost::Message) -> Row {
 }
 
 fn sequence(name: &'static str, calls: impl Into<Vec<Call>>) -> Row {
-    Row { name, action: Action::Repeated(calls.into()), changes_all: false, is_by_user: false }
+    Row { name, action: Action::Repeated(calls.into()), changes_all: false, user: None }
 }
 
 fn once(name: &'static str, method: &str, request: impl prost::Message) -> Row {
-    Row { name, action: Action::Once(Call::new(method, request)), changes_all: true, is_by_user: false }
+    growing(name, Action::Once(Call::new(method, request)))
+}
+
+fn growing(name: &'static str, action: Action) -> Row {
+    Row { name, action, changes_all: true, user: None }
 }
 
 fn by_user(row: Row) -> Row {
-    Row { is_by_user: true, ..row }
+    Row { user: Some("user"), ..row }
 }
 
 /// Returns all rows for a store of `keys` keys that was complete at `revision`.
 pub(super) fn rows(keys: u32, revision: i64) -> Vec<Row> {
-    [reads(revision), small_writes(), leases(), auth(), coordination(keys), maintenance(), large_writes(revision)]
+    [reads(revision), small_writes(), leases(), auth(keys), coordination(keys), maintenance(), large_writes(revision)]
         .into_iter()
         .flatten()
         .collect()
@@ -136,8 +147,20 @@ fn leases() -> Vec<Row> {
     ]
 }
 
-fn auth() -> Vec<Row> {
+fn auth(keys: u32) -> Vec<Row> {
     let name = || "name1".to_owned();
+    let by_tenant = |row| Row { user: Some("tenant"), changes_all: true, ..row };
+    let permitted = pb::RangeRequest {
+        key: key("k", 0),
+        range_end: key("k", keys / KEYS_PER_ITEM * KEYS_PER_ITEM),
+        count_only: true,
+        ..Default::default()
+    };
+    let get = |number| op(RequestRange(pb::RangeRequest { key: key("k", number), ..Default::default() }));
+    let gets = pb::TxnRequest {
+        success: (0..keys / KEYS_PER_ITEM * KEYS_PER_ITEM).step_by(1000).take(128).map(get).collect(),
+        ..Default::default()
+    };
     let pb::RangeRequest { key, range_end, .. } = under("k");
     let delete_user = Call::new("Auth/UserDelete", pb::AuthUserDeleteRequest { name: "new".into() });
     let delete_role = Call::new("Auth/RoleDelete", pb::AuthRoleDeleteRequest { role: "new".into() });
@@ -147,6 +170,8 @@ fn auth() -> Vec<Row> {
     let change = pb::AuthUserChangePasswordRequest { name: name(), password: "new".into(), ..Default::default() };
     vec![
         by_user(sequence("Authenticate", [fixture::authenticate("user")])),
+        by_tenant(row("Range, count only, across the N / 20 roles of a user", "KV/Range", permitted)),
+        by_tenant(row("Txn, N / 1000 gets by a user with N / 20 roles", "KV/Txn", gets)),
         row("AuthStatus", "Auth/AuthStatus", pb::AuthStatusRequest {}),
         sequence("UserAdd and UserDelete", [fixture::add_user("new", ""), delete_user]),
         row("UserChangePassword", "Auth/UserChangePassword", change),
@@ -171,11 +196,12 @@ fn coordination(keys: u32) -> Vec<Row> {
     let unlock = Call::new("Lock/Unlock", UnlockRequest { key: "free/1".into() });
     let campaign = Call::new("Election/Campaign", CampaignRequest { name: "own".into(), lease: 1, value: "v".into() });
     let election = || LeaderRequest { name: "election".into() };
-    let action = Action::Contend(keys / KEYS_PER_ITEM);
     vec![
         row("Watch, create", "Watch/Watch", watch),
+        growing("Watch, N / 10 watchers resume after N / 10 events", Action::Resume(keys / 10)),
+        growing("Watch, replay of N events", Action::Replay(keys)),
         sequence("Lock and Unlock", [lock, unlock]),
-        Row { name: "Lock and Unlock by N / 20 waiters", action, changes_all: true, is_by_user: false },
+        growing("Lock and Unlock by N / 20 waiters", Action::Contend(keys / KEYS_PER_ITEM)),
         sequence("Campaign", [campaign]),
         row("Leader of N / 20 candidates", "Election/Leader", election()),
         row("Observe N / 20 candidates", "Election/Observe", election()),

@@ -15,7 +15,7 @@ use super::client::{Call, Client};
 pub(super) const KEYS_PER_ITEM: u32 = 20;
 /// The lease that all keys under `k/` are attached to. The other leases have the IDs from 1 on.
 pub(super) const BIG_LEASE: i64 = 1 << 40;
-/// The password of `root` and of `user`, who may read and write the keys under `k/`.
+/// The password of all users. `user` may read and write the keys under `k/` through one role, and `tenant` through many.
 const PASSWORD: &str = "password";
 
 pub(super) fn key(prefix: &str, number: u32) -> Bytes {
@@ -56,6 +56,10 @@ pub(super) fn grant_role(user: &str, role: &str) -> Call {
 /// Returns a call that lets `role` read and write the keys under `k/`.
 pub(super) fn grant_permission(role: &str) -> Call {
     let pb::RangeRequest { key, range_end, .. } = under("k");
+    grant_keys(role, key, range_end)
+}
+
+fn grant_keys(role: &str, key: Bytes, range_end: Bytes) -> Call {
     let perm = Some(authpb::Permission { perm_type: authpb::permission::Type::Readwrite.into(), key, range_end });
     Call::new("Auth/RoleGrantPermission", pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm })
 }
@@ -70,26 +74,39 @@ pub(super) async fn fill(client: &Client, keys: u32) -> Result<i64, Status> {
     let items = 1..=keys / KEYS_PER_ITEM;
     run_all(client, items.clone().map(i64::from).chain([BIG_LEASE]).map(grant)).await?;
     for (prefix, lease) in [("k", BIG_LEASE), ("d", 0), ("p", 0)] {
-        let txns = (0..keys).step_by(100).map(|first| {
-            let puts = (first..keys.min(first + 100)).map(|number| put(key(prefix, number), lease));
-            let success = puts.map(|put| op(pb::request_op::Request::RequestPut(put))).collect();
-            Call::new("KV/Txn", pb::TxnRequest { success, ..Default::default() })
-        });
-        run_all(client, txns).await?;
+        put_all(client, prefix, keys, lease).await?;
     }
     // The candidates' keys are in no particular order, like those of random lease IDs.
     let candidate = |number: u32| key("election", number.wrapping_mul(2_654_435_761) >> 6);
     run_all(client, items.clone().map(|number| Call::new("KV/Put", put(candidate(number), 0)))).await?;
     let name = |number| format!("name{number}");
-    run_all(client, items.flat_map(|number| [add_user(&name(number), ""), add_role(&name(number))])).await?;
+    run_all(client, items.clone().flat_map(|number| [add_user(&name(number), ""), add_role(&name(number))])).await?;
+    client.run(&add_user("tenant", PASSWORD)).await?;
+    let bound = |number| key("k", number * KEYS_PER_ITEM);
+    let share = |at| [grant_keys(&name(at), bound(at - 1), bound(at)), grant_role("tenant", &name(at))];
+    run_all(client, items.flat_map(share)).await?;
     for name in ["root", "user"] {
         for call in [add_user(name, PASSWORD), add_role(name), grant_role(name, name)] {
             client.run(&call).await?;
         }
     }
     client.run(&grant_permission("user")).await?;
-    let last: pb::PutResponse = client.ask(&Call::new("KV/Put", put("last".into(), 0))).await?;
-    Ok(last.header.unwrap_or_default().revision)
+    revision_of_put(client, "last").await
+}
+
+/// Puts this many `keys` under `prefix/`.
+pub(super) async fn put_all(client: &Client, prefix: &str, keys: u32, lease: i64) -> Result<(), Status> {
+    let txns = (0..keys).step_by(100).map(|first| {
+        let puts = (first..keys.min(first + 100)).map(|number| put(key(prefix, number), lease));
+        let success = puts.map(|put| op(pb::request_op::Request::RequestPut(put))).collect();
+        Call::new("KV/Txn", pb::TxnRequest { success, ..Default::default() })
+    });
+    run_all(client, txns).await
+}
+
+pub(super) async fn revision_of_put(client: &Client, key: &'static str) -> Result<i64, Status> {
+    let response: pb::PutResponse = client.ask(&Call::new("KV/Put", put(key.into(), 0))).await?;
+    Ok(response.header.unwrap_or_default().revision)
 }
 
 /// Runs `calls`, up to 64 at a time.
@@ -111,9 +128,9 @@ async fn join_next(running: &mut JoinSet<Result<usize, Status>>) -> Result<Optio
 }
 
 /// Enables authentication, and returns a client of `user`.
-pub(super) async fn log_in(client: &Client) -> Result<Client, Status> {
+pub(super) async fn log_in(client: &Client, user: &str) -> Result<Client, Status> {
     client.run(&Call::new("Auth/AuthEnable", pb::AuthEnableRequest {})).await?;
-    client_of(client, "user").await
+    client_of(client, user).await
 }
 
 pub(super) async fn disable_auth(client: &Client) -> Result<(), Status> {
