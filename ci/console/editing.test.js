@@ -245,6 +245,37 @@ test('a draft survives Escape and a visit to another page, until it is discarded
   });
 });
 
+test('edits after Review was closed during a slow write survive Escape', async () => {
+  for (const order of ['before', 'after']) {
+    const key = `slow/${order}`;
+    await member.put(key, 'old');
+    await open(key, async (page) => {
+      await steps(page, 'Edit');
+      await field(page).fill('sent');
+      let release;
+      const released = new Promise((resolve) => (release = resolve));
+      await page.route('**/v3/kv/txn', (route) => released.then(() => route.continue()), { times: 1 });
+      const request = page.waitForRequest('**/v3/kv/txn');
+      await steps(page, 'Review', 'Replace');
+      await request;
+      // A page cannot keep a dialog open against a second Escape.
+      const review = page.locator('dialog').nth(1);
+      await page.keyboard.press('Escape');
+      await page.keyboard.press('Escape');
+      await review.waitFor({ state: 'detached' });
+      if (order === 'before') await type(page, -1, ' and more');
+      release();
+      await page.getByText('Saved at revision').waitFor();
+      if (order === 'after') await type(page, -1, ' and more');
+      await page.keyboard.press('Escape');
+      await see(page, '.draft', `unsaved draft of ${key}`);
+      assert.equal(String(await stored(key)), 'sent');
+      await steps(page, 'Continue');
+      assert.equal(await field(page).inputValue(), 'sent and more');
+    });
+  }
+});
+
 test('a new key keeps its name, and ignores a conversion that ends after Escape', async () => {
   await open('late', async (page) => {
     await steps(page, 'New key');

@@ -12,12 +12,24 @@ import { session } from './session.js';
  * @property {Bytes} key
  * @property {KeyValue | undefined} opened The version that the edit started from, unless the key is new.
  * @property {Entry} entry
- * @property {boolean} isEdited
+ * @property {number} edits The number of changes so far.
  * @property {Writer} writer
  */
 
-/** @type {Set<Draft>} */
+/**
+ * The drafts that have unsaved changes.
+ * @type {Set<Draft>}
+ */
 export const drafts = new Set();
+
+/**
+ * Records a change of a draft, even if a write that was sent earlier has saved the draft meanwhile.
+ * @param {Draft} draft
+ */
+export function noteEdit(draft) {
+  draft.edits += 1;
+  drafts.add(draft);
+}
 
 let owner = session.login?.user;
 
@@ -29,5 +41,5 @@ session.addEventListener('change', () => {
 });
 
 addEventListener('beforeunload', (event) => {
-  if ([...drafts].some((draft) => draft.isEdited)) event.preventDefault();
+  if (drafts.size) event.preventDefault();
 });

@@ -5,7 +5,7 @@ import { escapeKey, parseKey, preview } from './bytes.js';
 import { showDialog } from './dialog.js';
 import { compareValues, exactRows, versionName } from './diff-view.js';
 import { h, patch } from './dom.js';
-import { drafts } from './drafts.js';
+import { drafts, noteEdit } from './drafts.js';
 import { integer, size } from './format.js';
 import { readKey } from './key-history.js';
 import { VERBATIM, openValue, valueEditor } from './value-editor.js';
@@ -16,6 +16,7 @@ import { Writer, explain } from './writes.js';
 /** @import {Draft} from './drafts.js' */
 /** @import {Bytes, KeyValue} from './types.js' */
 /** @typedef {KeyValue | 'absent' | 'unreadable'} State The state of a key. */
+/** @typedef {{draft: Draft, edits: number, value: string}} Reviewed A draft's value in base64, after this many edits. */
 
 const EARLIER_ATTEMPT = 'Your earlier attempt may have been applied before that.';
 
@@ -34,7 +35,7 @@ export async function findDraft(key, opened, signal) {
     if (!signal.aborted) toast(`The value opens in base64, because it cannot be converted: ${explain(error)}.`, 'bad');
     return { text: value };
   });
-  return { key, opened, entry, isEdited: false, writer: new Writer() };
+  return { key, opened, entry, edits: 0, writer: new Writer() };
 }
 
 /**
@@ -52,7 +53,7 @@ export async function editDraft(draft, pageSignal) {
   name.setSelectionRange(name.value.length, name.value.length);
   name.oninput = () => {
     draft.key = parseKey(name.value);
-    draft.isEdited = true;
+    noteEdit(draft);
   };
   const editor = valueEditor(draft, signal);
   (opened ? editor.field : name).autofocus = true;
@@ -69,43 +70,41 @@ export async function editDraft(draft, pageSignal) {
   }
 
   async function submit() {
-    const value = await editor.value();
+    const reviewed = { draft, edits: draft.edits, value: await editor.value() };
     let state = await lookUp(draft.key);
     let isConflict = !!opened && state !== 'unreadable' && revisionOf(state) !== opened.mod_revision;
-    if (draft.writer.mayHaveWritten && (isConflict || !opened) && reportIfHeld(draft, value, state)) return true;
+    if (draft.writer.mayHaveWritten && (isConflict || !opened) && reportIfHeld(reviewed, state)) return true;
     news.hidden = true;
     for (;;) {
       if (isConflict) showNews(state);
-      const result = await confirmPut(draft, value, { state, isConflict }, signal);
+      const result = await confirmPut(reviewed, { state, isConflict }, signal);
       if (typeof result === 'boolean') return result;
       [state, isConflict] = [result, true];
     }
   }
 
   const content = [
-    draft.isEdited && notice('info', 'This is your unsaved draft.'),
+    drafts.has(draft) && notice('info', 'This is your unsaved draft.'),
     h('label', { class: 'field' }, 'Key', name),
     news,
     ...editor.elements,
   ];
-  drafts.add(draft);
   const title = opened ? 'Edit key' : 'New key';
   const isSaved = await showDialog({ title, content, action: 'Review', dismissal: 'Close', isWide: true, submit });
   closed.abort();
-  if (!draft.isEdited) drafts.delete(draft);
   return isSaved;
 }
 
 /**
  * Shows what a put would change, and sends it. Resolves to whether it was saved, or to the key's new state after a
  * conflict.
- * @param {Draft} draft
- * @param {string} value In base64.
+ * @param {Reviewed} reviewed
  * @param {{state: State, isConflict: boolean}} known
  * @param {AbortSignal} signal
  * @returns {Promise<boolean | State>}
  */
-async function confirmPut(draft, value, { state, isConflict }, signal) {
+async function confirmPut(reviewed, { state, isConflict }, signal) {
+  const { draft, value } = reviewed;
   const { key, opened, writer } = draft;
   const existing = typeof state === 'object' ? state : undefined;
   const put = { key: btoa(key), value, ignore_lease: !!existing?.lease };
@@ -130,11 +129,11 @@ async function confirmPut(draft, value, { state, isConflict }, signal) {
   const submit = async () => {
     if (state === 'unreadable') {
       const { header } = await writer.attempt(() => call('kv/put', put));
-      return finish(draft, `Saved at revision ${integer(header.revision)}.`);
+      return finish(reviewed, `Saved at revision ${integer(header.revision)}.`);
     }
     const { succeeded, revision, current = 'absent' } = await writer.ifUnchanged(key, existing, { request_put: put });
-    if (succeeded) finish(draft, `Saved at revision ${integer(revision)}.`);
-    else if (!reportIfHeld(draft, value, current)) changed = current;
+    if (succeeded) finish(reviewed, `Saved at revision ${integer(revision)}.`);
+    else if (!reportIfHeld(reviewed, current)) changed = current;
   };
   let [title, action] = ['Replace the value?', 'Replace'];
   if (state === 'absent') [title, action] = ['Create this key?', 'Create'];
@@ -146,22 +145,22 @@ async function confirmPut(draft, value, { state, isConflict }, signal) {
 
 /**
  * Finishes the draft if the key already has its value, as it does after a write whose reply was lost.
- * @param {Draft} draft
- * @param {string} value
+ * @param {Reviewed} reviewed
  * @param {State} state
  */
-function reportIfHeld(draft, value, state) {
-  if (typeof state !== 'object' || (state.value ?? '') !== value) return false;
-  finish(draft, `The key has your value since revision ${integer(state.mod_revision)}.`);
+function reportIfHeld(reviewed, state) {
+  if (typeof state !== 'object' || (state.value ?? '') !== reviewed.value) return false;
+  finish(reviewed, `The key has your value since revision ${integer(state.mod_revision)}.`);
   return true;
 }
 
 /**
- * @param {Draft} draft
+ * Reports a saved value. The draft stays if it has been edited since, which is possible during a slow write.
+ * @param {Reviewed} reviewed
  * @param {string} message
  */
-function finish(draft, message) {
-  drafts.delete(draft);
+function finish({ draft, edits }, message) {
+  if (draft.edits === edits) drafts.delete(draft);
   toast(message);
 }
 

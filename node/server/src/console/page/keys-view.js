@@ -89,7 +89,7 @@ export function keysView(monitor, signal) {
       !!writable?.length && button([icon('plus'), 'New key'], create, { class: 'primary' }),
     );
     const paused = !isLive && notice('info', `Live is off, so changes after ${clock(readTime)} may be missing.`);
-    patch(notices, paused, [...drafts].filter((draft) => draft.isEdited).map(draftNotice));
+    patch(notices, paused, [...drafts].map(draftNotice));
     notices.hidden = !notices.hasChildNodes();
     detail?.render();
   }

@@ -4,8 +4,11 @@
 import { ApiError } from './api.js';
 import { compute } from './decode.js';
 import { h, patch } from './dom.js';
+import { noteEdit } from './drafts.js';
 import { notice } from './widgets.js';
 import { explain } from './writes.js';
+
+/** @import {Draft} from './drafts.js' */
 
 /**
  * The content of the field.
@@ -46,7 +49,7 @@ async function saveValue({ text, notation }, signal) {
 
 /**
  * Creates the field. It keeps `draft` up to date.
- * @param {{entry: Entry, isEdited: boolean}} draft
+ * @param {Draft} draft
  * @param {AbortSignal} signal
  */
 export function valueEditor(draft, signal) {
@@ -81,11 +84,11 @@ export function valueEditor(draft, signal) {
 
   field.oninput = () => {
     draft.entry.text = field.value;
-    draft.isEdited = true;
+    noteEdit(draft);
   };
   hasCrlf.onchange = () => {
     if (draft.entry.notation) draft.entry.notation.has_crlf = hasCrlf.checked;
-    draft.isEdited = true;
+    noteEdit(draft);
   };
   isBase64.onclick = hasCrlf.onclick = () => !field.readOnly;
   isBase64.onchange = () => (converting = convert());
