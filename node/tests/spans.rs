@@ -9,7 +9,7 @@ use quorate_api::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
-use crate::process::{cluster, free_port, run};
+use crate::process::{cluster, free_port, run, wait_for};
 
 /// Keeps what it gets.
 struct Collector(mpsc::UnboundedSender<ExportTraceServiceRequest>);
@@ -45,7 +45,7 @@ async fn a_call_has_a_span_that_continues_its_clients_trace() {
 
     let mut node = cluster(folder.path(), 1).remove(0);
     // Without a rate, only calls whose clients trace them have spans.
-    let address = format!("127.0.0.1:{port}");
+    let address = format!("dns:///127.0.0.1:{port}");
     node.add_flags(&["--enable-distributed-tracing", "--distributed-tracing-address", &address]);
     node.add_flags(&["--distributed-tracing-service-name", "store", "--distributed-tracing-instance-id", "one"]);
     node.start();
@@ -67,6 +67,30 @@ async fn a_call_has_a_span_that_continues_its_clients_trace() {
     assert_eq!(span.name, "etcdserverpb.KV/Range");
     assert_eq!(texts(&span.attributes)["rpc.response.status_code"], "OUT_OF_RANGE");
     assert!(span.end_time_unix_nano > span.start_time_unix_nano);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_collector_may_have_a_unix_socket_and_its_absence_is_logged() {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = folder.path().join("collector.sock");
+    let mut node = cluster(folder.path(), 1).remove(0);
+    node.add_flags(&["--enable-distributed-tracing", "--distributed-tracing-sampling-rate=1000000"]);
+    node.flag("--distributed-tracing-address", &format!("unix://{}", socket.display()));
+    node.start_with_variables(&[("OTEL_RESOURCE_ATTRIBUTES", "zone=a"), ("OTEL_BSP_SCHEDULE_DELAY", "50")]);
+    node.wait_ready(1);
+    let (mut kv, put) = (node.kv().await, pb::PutRequest { key: "k".into(), ..Default::default() });
+    kv.put(put.clone()).await.unwrap();
+    node.wait_log("cannot export spans");
+
+    let (sender, mut exports) = mpsc::unbounded_channel();
+    let collector = tonic::transport::Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
+    let incoming = futures_util::stream::unfold(tokio::net::UnixListener::bind(socket).unwrap(), async |listener| {
+        Some((listener.accept().await.map(|(stream, _)| stream), listener))
+    });
+    tokio::spawn(collector.serve_with_incoming(incoming));
+    wait_for("an export", &node, async || kv.put(put.clone()).await.is_ok() && !exports.is_empty()).await;
+    let resource = exports.recv().await.unwrap().resource_spans.remove(0).resource.unwrap();
+    assert_eq!(texts(&resource.attributes)["zone"], "a");
 }
 
 #[test]

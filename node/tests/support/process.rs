@@ -200,6 +200,11 @@ impl Node {
 
     /// Starts the process without waiting until it is ready.
     pub(crate) fn start(&mut self) {
+        self.start_with_variables(&[]);
+    }
+
+    /// Starts the process with additional environment variables.
+    pub(crate) fn start_with_variables(&mut self, variables: &[(&str, &str)]) {
         let mut command = match self.files_max {
             None => programs::command(env!("CARGO_BIN_EXE_quorate")),
             Some(files) => {
@@ -209,6 +214,7 @@ impl Node {
             }
         };
         command.envs(self.preloaded.iter().map(|library| ("LD_PRELOAD", library)));
+        command.envs(variables.iter().copied());
         self.start_command(command);
     }
 

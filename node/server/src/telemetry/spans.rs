@@ -1,5 +1,6 @@
 //! Exports OpenTelemetry spans of gRPC calls over OTLP. (etcd: `--enable-distributed-tracing`)
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -14,8 +15,10 @@ use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{Span as _, SpanKind, Status as SpanStatus, Tracer as _, TracerProvider as _};
 use opentelemetry_otlp::{self as otlp, SpanExporter, WithTonicConfig as _};
 use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
-use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, Span};
+use opentelemetry_sdk::resource::EnvResourceDetector;
+use opentelemetry_sdk::trace::{self, Sampler, SdkTracer, SdkTracerProvider, Span, SpanData};
 use quorate_tls::Connector;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
@@ -23,7 +26,7 @@ use tonic::{Code, Status};
 /// The collector and sampling settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// `host:port` of the collector.
+    /// The collector: `host:port`, `dns:///host:port` or `unix:path`.
     pub address: String,
     /// The name of the service in every span.
     pub service_name: String,
@@ -46,11 +49,17 @@ impl Spans {
     pub fn new(options: &Options) -> Result<Self, String> {
         let invalid =
             |error: &dyn std::error::Error| format!("--distributed-tracing-address={}: {error}", options.address);
-        let endpoint = Endpoint::from_shared(format!("http://{}", options.address)).map_err(|error| invalid(&error))?;
-        let channel = endpoint.timeout(export_timeout()).connect_with_connector_lazy(Connector::plain());
+        let (authority, connector) = match options.address.strip_prefix("unix:") {
+            Some(path) => ("localhost", Connector::plain().to_socket(path.strip_prefix("//").unwrap_or(path))),
+            None => (options.address.strip_prefix("dns:///").unwrap_or(&options.address), Connector::plain()),
+        };
+        let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|error| invalid(&error))?;
+        let channel = endpoint.timeout(export_timeout()).connect_with_connector_lazy(connector);
         let exporter =
             SpanExporter::builder().with_tonic().with_channel(channel).build().map_err(|error| invalid(&error))?;
-        let mut resource = Resource::builder_empty().with_service_name(options.service_name.clone());
+        let mut resource = Resource::builder_empty()
+            .with_detector(Box::new(EnvResourceDetector::new()))
+            .with_service_name(options.service_name.clone());
         if !options.instance_id.is_empty() {
             resource = resource.with_attribute(KeyValue::new("service.instance.id", options.instance_id.clone()));
         }
@@ -59,7 +68,7 @@ impl Spans {
             rate => Sampler::TraceIdRatioBased(f64::from(rate) / 1e6),
         };
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(exporter)
+            .with_batch_exporter(Logged { exporter, is_failing: AtomicBool::new(false) })
             .with_resource(resource.build())
             .with_sampler(Sampler::ParentBased(Box::new(sampler)))
             .build();
@@ -80,6 +89,27 @@ impl Spans {
         const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
         // The shutdown blocks on the exporter's thread.
         let _ = tokio::task::spawn_blocking(move || self.0.shutdown_with_timeout(FLUSH_TIMEOUT)).await;
+    }
+}
+
+/// An exporter that logs the first of consecutive failures.
+#[derive(Debug)]
+struct Logged {
+    exporter: SpanExporter,
+    is_failing: AtomicBool,
+}
+
+impl trace::SpanExporter for Logged {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let result = self.exporter.export(batch).await;
+        if let (false, Err(error)) = (self.is_failing.swap(result.is_err(), Ordering::Relaxed), &result) {
+            tracing::warn!(error = error.to_string(), "cannot export spans to --distributed-tracing-address");
+        }
+        result
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.exporter.set_resource(resource);
     }
 }
 
