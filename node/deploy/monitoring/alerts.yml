@@ -10,12 +10,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is down"
 
+      # The targets may lack new members, or include removed ones. So their number counts only if no member reports the number
+      # of voters, and a leader overrides both.
       - alert: QuorateQuorumLost
-        expr: sum by (job) (up{job=~".*(quorate|etcd).*"}) <= count by (job) (up{job=~".*(quorate|etcd).*"}) / 2
+        expr: >-
+          (count by (job) (etcd_server_is_learner == 0) or 0 * count by (job) (up{job=~".*(quorate|etcd).*"}))
+          <= (max by (job) (quorate_voters) or count by (job) (up{job=~".*(quorate|etcd).*"})) / 2
+          unless on (job) etcd_server_has_leader == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has {{ $value }} members up, too few for a quorum"
+          summary: "{{ $labels.job }} has {{ $value }} voters up, too few for a quorum"
 
       - alert: QuorateNoLeader
         expr: etcd_server_has_leader == 0

@@ -26,22 +26,85 @@ tests:
   # QuorateQuorumLost
   - interval: 1m
     input_series:
-      - series: 'up{job="quorate",instance="a"}'
-        values: '1x20'
-      - series: 'up{job="quorate",instance="b"}'
-        values: '1 1 1 1 1 0x20'
-      - series: 'up{job="quorate",instance="c"}'
-        values: '0x20'
+      # Two of three voters hold an election. The targets still include a removed member.
+      - series: 'up{job="quorate-shrunk",instance="a"}'
+        values: '1x9'
+      - series: 'etcd_server_is_learner{job="quorate-shrunk",instance="a"}'
+        values: '0x9'
+      - series: 'etcd_server_has_leader{job="quorate-shrunk",instance="a"}'
+        values: '0x9'
+      - series: 'quorate_voters{job="quorate-shrunk",instance="a"}'
+        values: '3x9'
+      - series: 'up{job="quorate-shrunk",instance="b"}'
+        values: '1x9'
+      - series: 'etcd_server_is_learner{job="quorate-shrunk",instance="b"}'
+        values: '0x9'
+      - series: 'etcd_server_has_leader{job="quorate-shrunk",instance="b"}'
+        values: '0x9'
+      - series: 'quorate_voters{job="quorate-shrunk",instance="b"}'
+        values: '3x9'
+      - series: 'up{job="quorate-shrunk",instance="c"}'
+        values: '0x9'
+      - series: 'up{job="quorate-shrunk",instance="d"}'
+        values: '0x9'
+      # The targets lack the members that were added.
+      - series: 'up{job="quorate-grown",instance="a"}'
+        values: '1x9'
+      - series: 'etcd_server_is_learner{job="quorate-grown",instance="a"}'
+        values: '0x9'
+      - series: 'etcd_server_has_leader{job="quorate-grown",instance="a"}'
+        values: '1x9'
+      - series: 'quorate_voters{job="quorate-grown",instance="a"}'
+        values: '3x9'
+      # One of three voters is left, beside a learner.
+      - series: 'up{job="quorate-lost",instance="a"}'
+        values: '1x9'
+      - series: 'etcd_server_is_learner{job="quorate-lost",instance="a"}'
+        values: '0x9'
+      - series: 'etcd_server_has_leader{job="quorate-lost",instance="a"}'
+        values: '0x9'
+      - series: 'quorate_voters{job="quorate-lost",instance="a"}'
+        values: '3x9'
+      - series: 'up{job="quorate-lost",instance="b"}'
+        values: '1x9'
+      - series: 'etcd_server_is_learner{job="quorate-lost",instance="b"}'
+        values: '1x9'
+      - series: 'etcd_server_has_leader{job="quorate-lost",instance="b"}'
+        values: '0x9'
+      - series: 'quorate_voters{job="quorate-lost",instance="b"}'
+        values: '3x9'
+      - series: 'up{job="quorate-lost",instance="c"}'
+        values: '0x9'
+      # etcd does not report the number of voters.
+      - series: 'up{job="quorate-etcd",instance="a"}'
+        values: '1x9'
+      - series: 'etcd_server_is_learner{job="quorate-etcd",instance="a"}'
+        values: '0x9'
+      - series: 'etcd_server_has_leader{job="quorate-etcd",instance="a"}'
+        values: '0x9'
+      - series: 'up{job="quorate-etcd",instance="b"}'
+        values: '0x9'
+      - series: 'up{job="quorate-etcd",instance="c"}'
+        values: '0x9'
+      # No member is left.
+      - series: 'up{job="quorate-off",instance="a"}'
+        values: '0x9'
     alert_rule_test:
-      - eval_time: 4m
+      - eval_time: 0m
         alertname: QuorateQuorumLost
         exp_alerts: []
-      - eval_time: 7m
+      - eval_time: 2m
         alertname: QuorateQuorumLost
         exp_alerts:
-          - exp_labels: {job: quorate, severity: critical}
+          - exp_labels: {job: quorate-lost, severity: critical}
             exp_annotations:
-              summary: "quorate has 1 members up, too few for a quorum"
+              summary: "quorate-lost has 1 voters up, too few for a quorum"
+          - exp_labels: {job: quorate-etcd, severity: critical}
+            exp_annotations:
+              summary: "quorate-etcd has 1 voters up, too few for a quorum"
+          - exp_labels: {job: quorate-off, severity: critical}
+            exp_annotations:
+              summary: "quorate-off has 0 voters up, too few for a quorum"
 
   # QuorateNoLeader
   - interval: 1m

@@ -34,6 +34,7 @@ fn refresh(server: &Server) {
     metrics.has_leader.set(raft.leader.is_some().into());
     metrics.is_leader.set((raft.role == Role::Leader).into());
     metrics.is_learner.set(state.is_learner().into());
+    metrics.voters.set(signed(raft.config.voters.len() as u64));
     metrics.proposals_committed.set(signed(raft.commit.max(state.status.applied).0));
     metrics.proposals_applied.set(signed(state.status.applied.0));
     metrics.revision.set(state.view.revision().0);

@@ -96,6 +96,8 @@ metrics! {
     is_leader: gauge("etcd_server_is_leader"),
     /// Whether this member is a learner (1) or not (0).
     is_learner: gauge("etcd_server_is_learner"),
+    /// Number of voters in the latest configuration that this member knows.
+    voters: gauge("quorate_voters"),
     /// Number of leader changes that this member has seen.
     leader_changes: counter("etcd_server_leader_changes_seen_total"),
     /// Number of heartbeats that this member sent late as the leader.
