@@ -17,6 +17,8 @@ const SLOW_ANSWER: Duration = Duration::from_millis(100);
 const SLOW_SYNC_SECONDS: f64 = 0.1;
 /// A member that has used this percentage of its quota is short of space.
 const QUOTA_PERCENT: i64 = 80;
+/// The advice for a store that is full or nearly full.
+const FREE_SPACE: &str = "del unneeded keys, and run reclaim";
 
 /// The record of each member, by cluster ID and member ID.
 pub type Records = BTreeMap<(u64, u64), pb::Member>;
@@ -277,17 +279,14 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             add(member, "no-leader", "has no leader, so it cannot accept writes".into(), advice);
         }
     }
-    let revisions = answers.iter().filter_map(|(_, answer)| Some(answer.status.header.as_ref()?.revision));
-    let revision = revisions.max().filter(|revision| *revision > 0);
-    let repair = format!("{}. The command reclaim performs the steps after del", free_space(revision));
     for (id, alarm) in &cluster.alarms {
         let member = cluster.members.iter().find(|member| member.id == *id);
         let subject = member.map_or_else(|| "cluster".to_owned(), Member::label);
         let advice = match alarm.as_str() {
             "NOSPACE" if cluster.answers().filter_map(quota_percent).max().is_some_and(|it| it < QUOTA_PERCENT) => {
-                format!("the store is below its quota, so run alarm disarm. If the alarm returns: {repair}")
+                format!("the store is below its quota, so run alarm disarm. If the alarm returns: {FREE_SPACE}")
             }
-            "NOSPACE" => repair.clone(),
+            "NOSPACE" => FREE_SPACE.to_owned(),
             _ => {
                 "if writes still work, wait, because the member is being rebuilt. Otherwise stop writing, run endpoint \
                   hashkv --cluster, and replace the member whose hash differs"
@@ -315,8 +314,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         }
         if let Some(percent) = quota_percent(answer).filter(|percent| *percent >= QUOTA_PERCENT) {
             let problem = format!("has used {percent}% of its storage quota");
-            let advice = format!("raise --quota-backend-bytes, or free space: {}", free_space(revision));
-            add(member, "quota", problem, advice.trim_end_matches(", alarm disarm"));
+            add(member, "quota", problem, &format!("raise --quota-backend-bytes, or {FREE_SPACE}"));
         }
         match answer.certificate_days {
             Some(days) if days < 0 => {
@@ -345,6 +343,17 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             let problem = format!("has members with different versions: {}", versions.join(", "));
             add("cluster", "versions", problem, "finish the upgrade");
         }
+    }
+    // A negative quota means no limit, and 0 that the quota is unknown.
+    let quotas = answers.iter().map(|(member, answer)| (member, answer.status.db_size_quota)).filter(|it| it.1 != 0);
+    let limit = |(_, bytes): &(_, i64)| u64::try_from(*bytes).unwrap_or(u64::MAX);
+    if let Some((smallest, largest)) = quotas.clone().min_by_key(limit).zip(quotas.max_by_key(limit))
+        && limit(&smallest) < limit(&largest)
+    {
+        let ((member, bytes), (other, _)) = (smallest, largest);
+        let problem =
+            format!("has a storage quota of {bytes} bytes, less than {other}, and stops all puts at that size");
+        add(member, "unequal-quotas", problem, "give all members the same --quota-backend-bytes");
     }
     if voters > 0 && voters.is_multiple_of(2) {
         let failures = match (voters - 1) / 2 {
@@ -448,6 +457,20 @@ mod tests {
             [],
             "a migration from etcd is not an unfinished upgrade"
         );
+    }
+
+    #[test]
+    fn the_member_with_the_smallest_quota_is_named() {
+        let of = |quotas: [i64; 3]| {
+            let mut cluster = cluster();
+            for (member, quota) in cluster.members.iter_mut().zip(quotas) {
+                member.answer.as_mut().unwrap().status.db_size_quota = quota;
+            }
+            Vec::from_iter(diagnose(&cluster).into_iter().map(|finding| (finding.subject, finding.kind)))
+        };
+        assert_eq!(of([9, 5, 9]), [("m2".to_owned(), "unequal-quotas")]);
+        assert_eq!(of([-1, -1, 9]), [("m3".to_owned(), "unequal-quotas")]);
+        assert_eq!([of([9, 0, 9]), of([-1, -2, -1])], [[], []]);
     }
 
     #[test]
