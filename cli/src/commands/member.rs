@@ -5,7 +5,10 @@ use std::time::Duration;
 use quorate_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, StatusRequest,
 };
+use quorate_core::error::Error;
 use quorate_storage::room::{Room, new_member_bytes};
+use tokio::time::Instant;
+use tonic::Status;
 
 use crate::client::Client;
 use crate::commands::{Context, Tool, member_name};
@@ -68,12 +71,31 @@ pub(super) async fn add(context: &Context) -> Result<()> {
             "the member was not added: {shortage}. If the data compresses well enough to fit, omit --data-dir"
         )));
     }
-    let response = client.member_add(request).await?;
+    let response = once_healthy(context, || client.member_add(request.clone())).await?;
     context.printer.show(&MemberAdded { name, peer_urls: peer_ur_ls, response })?;
     if data_dir.is_empty() && context.program.tool == Tool::Quoratectl {
         note_needed_space(&client.silent()).await;
     }
     Ok(())
+}
+
+/// Requests a change of the membership. quoratectl repeats it for some seconds while the cluster refuses it as unhealthy, because
+/// a member does so for five seconds after its own start. A refused change has no effect.
+async fn once_healthy<T, F: Future<Output = std::result::Result<T, Status>>>(
+    context: &Context,
+    change: impl Fn() -> F,
+) -> std::result::Result<T, Status> {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let (deadline, mut pause) = (Instant::now() + TIMEOUT, Duration::from_millis(400));
+    loop {
+        let is_last = context.program.tool != Tool::Quoratectl || Instant::now() >= deadline;
+        match change().await {
+            Err(status) if !is_last && status.message() == Error::Unhealthy.to_string() => {}
+            result => return result,
+        }
+        tokio::time::sleep(pause).await;
+        pause *= 2;
+    }
 }
 
 /// Commands mention the disk space that a new member needs only for a store of at least this size.
@@ -96,7 +118,7 @@ async fn store_bytes(client: &Client) -> Result<u64> {
 /// `member remove`.
 pub(super) async fn remove(context: &Context) -> Result<()> {
     let (client, id) = member(context).await?;
-    let response = client.member_remove(MemberRemoveRequest { id }).await?;
+    let response = once_healthy(context, || client.member_remove(MemberRemoveRequest { id })).await?;
     context.printer.show(&MemberRemoved { id, response })
 }
 
