@@ -71,6 +71,10 @@ class Scenario:
         words += ["--dest-user=root:secret"] * (self.has_auth and words[0] == "make-mirror")
         flags = ["--command-timeout=10s", *["--user=root:secret"] * self.has_auth]
         editor = ["env", "VISUAL=sed -i s/^/edited-/"] * (words[0] == "edit")
+        if words[0] == "context":
+            # `context update` takes the endpoints from the context.
+            flags += ["--endpoints", endpoints] * (words[1] == "set")
+            return ["env", f"QUORATECTL_CONFIG_DIR={self.cluster.directory}/config", str(self.ctl), *flags, *words]
         return [*editor, str(self.ctl), "--endpoints", endpoints, *flags, *words]
 
     def supports(self, line: str) -> bool:

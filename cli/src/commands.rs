@@ -10,6 +10,7 @@ mod changes;
 mod check;
 mod completion;
 mod condition;
+mod context_update;
 mod contexts;
 mod definition;
 mod del_preview;

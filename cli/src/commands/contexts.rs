@@ -250,11 +250,7 @@ pub(super) fn list(context: &Context) -> Result<()> {
 /// `context show`.
 pub(super) fn show(context: &Context) -> Result<()> {
     let current = selection::chosen(&context.args, &context.vars)?;
-    let name = match (context.args.positional(), &current) {
-        ([name], _) | ([], Some(name)) => name,
-        ([], None) => return Err(Failure::error("no context is current: name one, or run \"context use\"")),
-        _ => return Err(Failure::bad_args("context show expects at most one name")),
-    };
+    let name = named_or_current(context, current.as_deref())?;
     let entry = Entry::load(&Store::find(&context.vars)?, name, current.as_deref())?;
     context.printer.show(&entry)?;
     if entry.is_current {
@@ -263,7 +259,16 @@ pub(super) fn show(context: &Context) -> Result<()> {
     Ok(())
 }
 
-fn say(line: &str) -> Result<()> {
+/// Returns the name in the command's only argument, or else the `current` context.
+pub(super) fn named_or_current<'a>(context: &'a Context, current: Option<&'a str>) -> Result<&'a str> {
+    match context.args.positional() {
+        [name] => Ok(name),
+        [] => current.ok_or_else(|| Failure::error("no context is current: name one, or run \"context use\"")),
+        _ => Err(Failure::bad_args(format!("{} expects at most one name", context.command.name))),
+    }
+}
+
+pub(super) fn say(line: &str) -> Result<()> {
     write_stdout((escape::on_stdout(line) + "\n").as_bytes())
 }
 

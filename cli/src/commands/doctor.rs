@@ -15,7 +15,7 @@ use crate::client::{Client, Config};
 use crate::commands::examine::{Records, catch_up, examine_all, reports};
 use crate::commands::setup::fetch_setups;
 use crate::commands::upgrade::pending;
-use crate::commands::{Context, client_of, usage};
+use crate::commands::{Context, client_of, context_update, usage};
 use crate::doctor::{Cluster, Finding, Trouble};
 use crate::download::check_file;
 use crate::failure::{Failure, Result};
@@ -75,8 +75,10 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     }
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
+    let stale_context = context_update::finding(context, client.config(), &examined, &records);
     let checkup = Checkup { examined, records, setups, certificates, own_certificates, archives, now: expiry::now() };
-    let Outcome { findings, notes: of_checks, is_complete } = checkup.run();
+    let Outcome { mut findings, notes: of_checks, is_complete } = checkup.run();
+    findings.extend(stale_context);
     let report = Diagnosis {
         members,
         findings,

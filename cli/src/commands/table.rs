@@ -587,6 +587,12 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[ContextName])
         .formats(&[Json, Simple])
         .of(OWN),
+    command(Utility, "context update", |c| context_update::update(c).boxed())
+        .about("Replaces the endpoints of a context with those of the cluster's current members")
+        .usage("[name]")
+        .completes(&[ContextName])
+        .formats(&[Simple])
+        .of(OWN),
     command(Utility, "context use", |c| ready(contexts::switch(c)).boxed())
         .about("Makes a context the current one")
         .usage("<name> | --none")

@@ -4,11 +4,14 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_launcher::programs;
 
 use super::command::OnTerminal;
 use super::server::Server;
+use super::status::{endpoint, start};
 
 /// A user's home and working directory.
 pub(super) struct Home(tempfile::TempDir);
@@ -55,6 +58,41 @@ impl Home {
     fn file(&self, name: &str) -> PathBuf {
         self.0.path().join(format!(".config/quorate/contexts/{name}.toml"))
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a member refuses a removal for five seconds after its start"]
+async fn a_context_follows_the_members_of_its_cluster() {
+    let home = Home::new();
+    let mut members = join_all([1, 2, 3].map(|number| start(home.path(), number))).await;
+    join_all(members.iter().map(|member| member.ready())).await;
+    let [m1, m2, m3] = [1, 2, 3].map(|number| endpoint(home.path(), number));
+    let doctor = || String::from_utf8(home.command("--context c doctor -w json").output().unwrap().stdout).unwrap();
+    let is_stale = || doctor().contains(r#""kind":"context""#);
+
+    // No member advertises this address, so it may belong to a load balancer.
+    symlink(home.path().join("m1.sock"), home.path().join("alias.sock")).unwrap();
+    home.run(
+        &format!("context set c --endpoints unix://{}/alias.sock --command-timeout 60s", home.path().display()),
+        0,
+    );
+    assert!(!is_stale());
+
+    home.run(&format!("context set c --endpoints {m1}"), 0);
+    assert!(doctor().contains(&format!("it lacks {m2}, {m3}")), "{}", doctor());
+    home.check(&format!("context update c --endpoints {m2}"), 128, "remove --endpoints");
+    let added = home.run("ETCDCTL_ENDPOINTS=unix:other context update c", 0);
+    assert_eq!(added, format!("Added {m2} to the context c.\nAdded {m3} to the context c.\n"));
+    assert!(!is_stale());
+
+    home.run(&format!("--endpoints {m1} --command-timeout 60s member remove m3"), 0);
+    members.pop().unwrap().stop(Duration::ZERO).await;
+    home.run("--context c put k v", 0);
+    assert!(doctor().contains(&format!("it still lists {m3}")), "{}", doctor());
+    home.run("context use c", 0);
+    assert_eq!(home.run("context update", 0), format!("Removed {m3} from the context c.\n"));
+    home.check("context list", 0, &format!("{m1},{m2}\n"));
+    join_all(members.into_iter().map(|member| member.stop(Duration::ZERO))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

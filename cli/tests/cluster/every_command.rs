@@ -219,7 +219,7 @@ fn a_misspelled_command_fails() {
     for verb in ["select", "switch", "use-context"] {
         home.check(&format!("context {verb} staging"), 1, "Did you mean \"quoratectl context use\"?");
     }
-    home.check("context staging", 1, "Its commands are: delete, list, set, show, use.");
+    home.check("context staging", 1, "Its commands are: delete, list, set, show, update, use.");
     home.check("migrate statsu", 128, "migrate");
     home.check("context", 0, "Available Commands");
 }
