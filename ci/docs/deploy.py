@@ -18,9 +18,11 @@ from polling import wait
 
 SHARED = Path("/run/deploy")
 HOME = Path("/root")
-MEMBERS = {f"m{number}": f"10.0.0.{number}" for number in range(1, 6)}
+MEMBERS = {f"m{number}": f"10.0.0.{number}" for number in range(1, 8)}
+# The page removes these members.
+REMOVED = ("m4", "m5")
 PROGRAMS = {"quorate": "QUORATE_BIN", "quoratectl": "QUORATECTL_BIN", "quorate-sim": "SIM_BIN"}
-PAGE_TIMEOUT = 420
+PAGE_TIMEOUT = 600
 
 
 def on(machine: Machine, commands: str) -> str:
@@ -63,11 +65,12 @@ def check_settings(admin: Machine, members: list[Machine]) -> None:
     wait("a preferred member leads", lambda: re.search(r"Leader m[12],", on(admin, "quoratectl status")), pause=2)
     (status,) = json.loads(on(admin, "quoratectl status -w json"))["clusters"]
     priorities = {member["name"]: member.get("leader_priority", 0) for member in status["members"]}
-    assert priorities == {"m1": 1, "m2": 1, "m3": 0, "m4": 0, "m5": 0}, priorities
+    assert priorities == {"m1": 1, "m2": 1, "m3": 0, "m6": 0, "m7": 0}, priorities
 
     for member in members:
         variables = on(member, "cat /proc/$(systemctl show --value --property MainPID quorate)/environ").split("\0")
-        assert {"ETCD_INITIAL_CLUSTER_STATE=existing", "ETCD_AUTO_COMPACTION_RETENTION=1h"} <= set(variables), variables
+        assert "ETCD_AUTO_COMPACTION_RETENTION=1h" in variables, variables
+        on(member, "grep -x ETCD_INITIAL_CLUSTER_STATE=existing /etc/quorate/quorate.conf")
         assert "unrecognized environment variable" not in (log := on(member, "journalctl --unit quorate")), log
         on(member, "systemctl is-enabled quorate; ! find /etc/quorate -name '*.key' -perm /077 | grep .")
 
@@ -78,6 +81,16 @@ def check_settings(admin: Machine, members: list[Machine]) -> None:
     on(admin, f"! {curl.format('ca', 2379)}")
     refusal = on(admin, f"! {curl.format('peer-ca', 2380)} {client} --show-error 2>&1")
     assert "alert" in refusal, f"the connection to the peer port has failed for another reason: {refusal}"
+
+
+def check_member_lists(admin: Machine, members: list[Machine]) -> None:
+    """Checks that the context and Prometheus know the current members, and that a founder's outdated list is harmless."""
+    current = {f"{MEMBERS[member.name]}:2379" for member in members}
+    endpoints = json.loads(on(admin, "quoratectl context show -w json"))["settings"]["endpoints"]
+    assert {endpoint.removeprefix("https://") for endpoint in endpoints} == current, endpoints
+    query = "promtool query instant http://localhost:9090 up"
+    wait("Prometheus scrapes the members", lambda: set(re.findall(r'instance="(.*?)"', on(admin, query))) == current, pause=2)
+    on(members[2], "systemctl stop quorate; rm -r /var/lib/quorate/member; timeout 60 systemctl start quorate")
 
 
 def check_failures(admin: Machine, members: list[Machine]) -> None:
@@ -102,8 +115,10 @@ def main() -> int:
     page = DEPLOYMENT.relative_to(REPOSITORY)
     try:
         summary = follow_page(admin)
-        check_settings(admin, members)
-        check_failures(admin, members)
+        current = [member for member in members if member.name not in REMOVED]
+        check_settings(admin, current)
+        check_member_lists(admin, current)
+        check_failures(admin, current)
     except (ExampleError, AssertionError) as error:
         for member in (member for member in members if member.launcher.poll() is None):
             print(f"--- {member.name}\n{on(member, 'journalctl --unit quorate --lines 5 --output cat')}")

@@ -45,7 +45,7 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[2]
 PAGES = ["README.md", "docs/getting-started.md", "docs/guides/*.md", "docs/operations/*.md"]
 PAGES += ["docs/reference/configuration.md"]
-# This page needs six machines, so deploy.sh runs it.
+# This page needs eight machines, so deploy.sh runs it.
 DEPLOYMENT = REPOSITORY / "docs/operations/deploy.md"
 SHELL_LANGUAGES = {"sh", "bash", "shell", "console"}
 NAMESPACE = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
