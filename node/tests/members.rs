@@ -297,7 +297,7 @@ async fn a_member_that_was_not_added_cannot_join() {
     stranger.joins(&list(&nodes[0]).await, 0);
     stranger.start();
     assert_eq!(stranger.wait_end(Duration::from_secs(20)), Some(1));
-    assert!(stranger.log().contains("member count is unequal"), "{}", stranger.log());
+    assert!(stranger.log().contains("no member has these peer URLs"), "{}", stranger.log());
     drop(nodes);
     stranger.start();
     assert_eq!(stranger.wait_end(Duration::from_secs(20)), Some(1));
@@ -348,6 +348,41 @@ async fn a_member_with_a_new_disk_finds_those_that_have_moved_since_its_command_
         nodes[moved].wait_ready(2);
     }
     comes_back_with_another_disk(&mut nodes[0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: it rebuilds a member three times"]
+async fn an_outdated_initial_cluster_rebuilds_a_member_but_not_a_removed_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = started(&folder, 4);
+    remove(&nodes[0], id_of("m4", &nodes[0]).await).await;
+    nodes[3].kill();
+    eventually_put(&nodes[0], "k").await;
+    let members = list(&nodes[0]).await;
+    let (first, own) = (format!("m1={}", nodes[0].peer_url()), format!("m3={}", nodes[2].peer_url()));
+    // With `new`, the last list describes a cluster with another ID.
+    let lists = [("existing", None), ("existing", Some(first.clone())), ("new", Some(format!("{first},{own}")))];
+    for (earlier, (state, initial_cluster)) in lists.into_iter().enumerate() {
+        let node = &mut nodes[2];
+        node.kill();
+        std::fs::remove_dir_all(node.data_dir()).unwrap();
+        node.flag("--initial-cluster-state", state);
+        initial_cluster.iter().for_each(|list| node.flag("--initial-cluster", list));
+        node.start();
+        node.wait_ready(earlier + 2);
+        assert_eq!(list(node).await, members);
+        assert_eq!(keys(node).await, ["k"]);
+    }
+    for (state, reason) in [("new", "permanently removed"), ("existing", "no member has these peer URLs")] {
+        let removed = &mut nodes[3];
+        std::fs::remove_dir_all(removed.data_dir()).unwrap();
+        let earlier_log = removed.log().len();
+        removed.flag("--initial-cluster-state", state);
+        removed.start();
+        removed.wait_end(Duration::from_secs(60));
+        assert!(removed.log()[earlier_log..].contains(reason), "{}", removed.log());
+    }
+    assert_eq!(list(&nodes[0]).await, members);
 }
 
 /// Its flags tell it to bootstrap a cluster, and its followers send nothing as long as they take it for the leader.

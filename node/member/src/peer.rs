@@ -1,6 +1,7 @@
 //! The rules of the streams between members that need no network: the handshake, whom a member dials, which stream
 //! a frame takes, what a member answers when it is asked, and how long members wait.
 
+pub mod applicant;
 pub mod inquiry;
 pub mod link;
 pub mod roster;

@@ -101,13 +101,13 @@ pub struct MemberConfig {
     pub(crate) advertise_peer_urls: Vec<Url>,
     /// This machine's address, if it was detected in order to advertise a `0.0.0.0` listener.
     pub(crate) default_host: Option<Ipv4Addr>,
-    /// The members of `--initial-cluster`, sorted by ID. They include this member.
+    /// The members of `--initial-cluster`, sorted by ID. They include this member if the cluster is new.
     pub(crate) initial_cluster: Vec<InitialMember>,
     /// The token that distinguishes this cluster from others with the same URLs.
     pub(crate) initial_cluster_token: String,
     /// How to discover the initial members. Until discovery completes, `initial_cluster` contains only this member.
     pub discovery: Option<Discovery>,
-    /// The ID of this member, or `None` if only the member's data determines it.
+    /// The ID of this member, or `None` if `--initial-cluster` does not list it with its peer URLs.
     pub(crate) member: Option<NodeId>,
     /// The ID of the cluster.
     pub(crate) cluster: ClusterId,
@@ -117,6 +117,8 @@ pub struct MemberConfig {
     pub(crate) begins_with_majority: bool,
     /// Whether the start has found that the cluster exists, although `state` calls it new. No flag sets this.
     pub(crate) rejoins: bool,
+    /// The running cluster that has a record of this member, although `state` calls the cluster new. No flag sets this.
+    pub(crate) running: Option<crate::peer::join::Joined>,
     /// The rank of this member as a leader.
     pub(crate) leader_priority: u64,
     /// Whether this member restarts as a one-member cluster with its data. (etcd: `--force-new-cluster`)

@@ -163,7 +163,9 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let archiver = config.archive.as_ref().map(Prepared::new).transpose()?;
     let mut config = open::discover(config, is_excluded).await?;
     let connector = check_peers(&config).await?;
-    if let Some(archiver) = &archiver
+    if let Some(joined) = founding::running_cluster(&config, &connector).await {
+        config.to_mut().running = Some(joined);
+    } else if let Some(archiver) = &archiver
         && archived::check(&config, archiver, &connector).await? == FirstStart::Rejoin
     {
         config.to_mut().rejoins = true;

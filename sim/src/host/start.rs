@@ -6,7 +6,7 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::store::TooNew;
 use quorate_core::{LogIndex, NodeId};
 use quorate_member::boot::{BootError, BootResult, is_sound_quorum};
-use quorate_member::peer::inquiry;
+use quorate_member::peer::{applicant, inquiry};
 use quorate_member::wal;
 
 use super::Host;
@@ -282,22 +282,25 @@ impl Host<'_> {
     }
 }
 
-/// Asks `peers` for the voters, until one of them knows member `id`. With `decides`, that peer must also know the active
-/// configurations, and a quorum of them must answer. A member needs that if its log or its state is unusable.
+/// Asks `peers` for the voters. Without `decides`, member `id` knows only its peer URLs. With it, a peer must also know the
+/// active configurations, and a quorum of them must answer. A member needs that if its log or its state is unusable.
 pub(crate) fn ask_members(peers: &[&Process], id: NodeId, decides: bool) -> Option<StartOptions> {
+    let answers: Vec<_> = peers.iter().filter_map(|peer| peer.answer_inquiry(None)).collect();
+    let options =
+        |answer, active_configs| StartOptions { joins: true, voters: inquiry::voters(answer), active_configs };
+    if !decides {
+        let own = answers.iter().flat_map(|answer| &answer.members).find(|record| record.id == id.0)?;
+        let found = applicant::find(&answers, None, |record| record.peer_urls == own.peer_urls).ok()?;
+        // The simulator gives a member that is added on this machine a process of its own.
+        return (found.record.id == id.0).then(|| options(found.answer, None));
+    }
     let sound = peers.iter().filter(|peer| {
         let answer = peer.answer_inquiry(Some(inquiry::NO_INCARNATION));
         answer.is_some_and(|answer| inquiry::is_sound(&answer, peer.identity().cluster))
     });
     let sound: Vec<NodeId> = sound.map(|peer| peer.identity().member).collect();
-    let answers = peers.iter().filter_map(|peer| peer.answer_inquiry(None));
-    answers.filter(|answer| answer.members.iter().any(|it| it.id == id.0)).find_map(|answer| {
-        let active_configs = inquiry::active_configs(&answer).filter(|_| decides);
-        let is_confirmed = active_configs.as_ref().is_some_and(|sets| is_sound_quorum(sets, &sound));
-        (is_confirmed || !decides).then(|| StartOptions {
-            joins: true,
-            voters: inquiry::voters(&answer),
-            active_configs,
-        })
+    answers.iter().filter(|answer| answer.members.iter().any(|it| it.id == id.0)).find_map(|answer| {
+        let active_configs = inquiry::active_configs(answer).filter(|sets| is_sound_quorum(sets, &sound))?;
+        Some(options(answer, Some(active_configs)))
     })
 }

@@ -72,13 +72,16 @@ pub struct MembersResponse {
     pub members: ::prost::alloc::vec::Vec<Member>,
     /// The voters of each active configuration, of each of which a majority may be needed now: the last one that this member
     /// knows to be committed, and later ones. A joint configuration counts as two. The members above may include some that were
-    /// added and do not vote yet. Empty if this member is recovering itself, and from older builds.
+    /// added and do not vote yet. Empty if this member is recovering itself.
     #[prost(message, repeated, tag = "3")]
     pub active_configs: ::prost::alloc::vec::Vec<Voters>,
     /// The cluster has excluded the incarnation that was asked about: the alarm that says so is applied here, or another
-    /// incarnation has taken its place. Older builds never say so.
+    /// incarnation has taken its place.
     #[prost(bool, tag = "4")]
     pub is_excluded: bool,
+    /// The IDs of the members that were removed. Release 0.4.0 does not send them.
+    #[prost(uint64, repeated, tag = "5")]
+    pub removed: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Voters {

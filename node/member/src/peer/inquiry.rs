@@ -45,8 +45,9 @@ pub fn answer(
     });
     let set = |set: Vec<NodeId>| pb::Voters { ids: set.into_iter().map(|id| id.0).collect() };
     let active_configs = quorum_info.active_configs().into_iter().map(set).collect();
+    let removed = view.members().removed().map(|id| id.0).collect();
     let is_useful = asked.is_some() || !members.is_empty();
-    is_useful.then_some(pb::MembersResponse { cluster_id: cluster.0, members, active_configs, is_excluded })
+    is_useful.then_some(pb::MembersResponse { cluster_id: cluster.0, members, active_configs, is_excluded, removed })
 }
 
 /// Converts a member record to its message.

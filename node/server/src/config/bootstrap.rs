@@ -15,7 +15,7 @@ pub(super) struct Bootstrap {
     pub(super) discovery: Option<Discovery>,
     pub(super) token: String,
     pub(super) members: Vec<InitialMember>,
-    /// The ID of this member, or `None` if only the member's data determines it.
+    /// The ID of this member, or `None` if `members` does not list it with its peer URLs.
     pub(super) member: Option<NodeId>,
     pub(super) state: ClusterState,
 }
@@ -41,15 +41,15 @@ impl Bootstrap {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
         };
-        let has_data = has_data();
-        let members = match (has_data || state == ClusterState::Existing) && !name.is_empty() {
+        // The member's data or the running cluster then identifies the member, so the list may be outdated.
+        let is_established = has_data() || state == ClusterState::Existing;
+        let members = match is_established && !name.is_empty() {
             true => existing_members(&initial_cluster, &token)?,
             false => initial_members(&initial_cluster, &token)?,
         };
-        let timeout = if has_data { names::RESTART_TIMEOUT } else { names::NEW_MEMBER_TIMEOUT };
+        let timeout = if is_established { names::RESTART_TIMEOUT } else { names::NEW_MEMBER_TIMEOUT };
         let (member, state) = match names::own_member_blocking(&members, name, peer_urls, timeout) {
-            // As in etcd, a member with data does not need `--initial-cluster`, and its URLs may have changed since.
-            Err(_) if has_data => (None, ClusterState::Existing),
+            Err(_) if is_established => (None, ClusterState::Existing),
             own => (Some(own?), state),
         };
         Ok(Self { discovery, token, members, member, state })

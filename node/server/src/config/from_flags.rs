@@ -78,6 +78,7 @@ impl MemberConfig {
             member: bootstrap.member,
             state: bootstrap.state,
             rejoins: false,
+            running: None,
             leader_priority: flags.uint("leader-priority"),
             begins_with_majority: flags.bool("initial-cluster-majority"),
             forces_new_cluster: flags.bool("force-new-cluster"),

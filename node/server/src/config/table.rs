@@ -21,7 +21,7 @@ pub(crate) fn find(name: &str) -> Option<&'static Flag> {
 pub const GROUPS: &[Group] = &[
     group("Member", "", &[
         served("name", Text, "default",
-            "The name of this member. It must match this member's entry in --initial-cluster."),
+            "The name of this member. In a new cluster, it must match this member's entry in --initial-cluster."),
         served("data-dir", Text, "",
             "The directory that holds this member's data. The default is `NAME.etcd` in the working directory, \
              where NAME is the value of --name."),
@@ -56,7 +56,8 @@ pub const GROUPS: &[Group] = &[
     group("Cluster membership", "See docs/operations/cluster.md for how to start a cluster and add members.", &[
         served("initial-cluster", Text, "default=http://localhost:2380",
             "The members of the cluster at its first start, as `name=URL,name=URL`. If this flag is not set, the \
-             cluster consists of this member with its advertised peer URLs."),
+             cluster consists of this member with its advertised peer URLs. To join a running cluster, one of its members \
+             is enough."),
         served("initial-cluster-state", OneOf(&["new", "existing"]), "new",
             "Use `new` to bootstrap a cluster, or `existing` to join a running cluster."),
         served("initial-cluster-token", Text, "etcd-cluster",
@@ -327,7 +328,7 @@ pub const GROUPS: &[Group] = &[
         served("enable-distributed-tracing", Bool, "false",
             "Export traces of client calls to an OpenTelemetry collector."),
         served("distributed-tracing-address", Text, "localhost:4317",
-            "The address of the collector, which must accept OTLP over gRPC."),
+            "The address of the collector, which must accept OTLP over gRPC: `HOST:PORT` or `unix:PATH`."),
         served("distributed-tracing-service-name", Text, "etcd",
             "The service name in the exported traces. Use the same name on all members."),
         served("distributed-tracing-instance-id", Text, "",

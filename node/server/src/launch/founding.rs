@@ -6,10 +6,11 @@ use futures_util::future::join_all;
 use quorate_storage::datadir::DataDirError;
 use quorate_storage::misplaced;
 use quorate_tls::Connector;
+use tracing::info;
 
 use crate::config::{ClusterState, MemberConfig};
 use crate::peer::etcd::survey::{Surveyor, has_url};
-use crate::peer::join;
+use crate::peer::join::{self, Joined};
 
 /// The timeout of a request to another member. It is short, because a machine that is down delays the start by it.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,6 +36,16 @@ pub(super) async fn check(config: &MemberConfig, connector: &Connector) -> Resul
         misplaced::remember_cluster(path)?;
     }
     misplaced::check_no_cluster(path)
+}
+
+/// Returns the running cluster that a member without data joins, although its flags describe a new cluster.
+pub(super) async fn running_cluster(config: &MemberConfig, connector: &Connector) -> Option<Joined> {
+    if config.state != ClusterState::New || config.forces_new_cluster || config.is_initialized() {
+        return None;
+    }
+    let joined = join::running_cluster(config, connector).await?;
+    info!(cluster_id = format!("{:x}", joined.cluster.0), "the cluster is already running, so this member joins it");
+    Some(joined)
 }
 
 /// Returns whether another initial member belongs to an etcd cluster that has a record of this member.

@@ -172,7 +172,7 @@ pub(super) struct Joining {
 /// if the member has to start in another way.
 ///
 /// # Errors
-/// The cluster's members do not match the flags, Quorate cannot follow the cluster, or the member has run before.
+/// The cluster has no record of this member, Quorate cannot follow the cluster, or the member has run before.
 pub(super) async fn find_record(config: &MemberConfig, connector: &Connector) -> Result<Option<Joining>, LaunchError> {
     if config.state != ClusterState::Existing || config.is_initialized() {
         return Ok(None);
@@ -183,7 +183,7 @@ pub(super) async fn find_record(config: &MemberConfig, connector: &Connector) ->
     let (mut found, mut refusal) = (None, None);
     // A witness may lag. It then lacks the record, or still has the one of a removed member with the same URLs.
     for witness in &witnesses {
-        match join::match_records(witness.cluster, &witness.members, &config.initial_cluster, &config.name).await {
+        match join::match_records(witness.cluster, &witness.members, config).await {
             Ok(joined) => {
                 let mut records = witnesses.iter().flat_map(|witness| &witness.members);
                 if !records.any(|record| record.id == joined.member && !record.name.is_empty()) {

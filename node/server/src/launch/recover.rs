@@ -172,17 +172,19 @@ async fn configured(
     let joins = config.state == ClusterState::Existing;
     if joins && !wal::exists(&mut data_dir.wal()?)? {
         return match ask_identity(config, connector).await {
-            Ok(joined) => {
-                check_room(config, &joined, connector).await;
-                // One member's answer is not enough to discard an applied state. See `ask_quorum`.
-                from_cluster(Joined { active_configs: None, ..joined })
-            }
+            Ok(joined) => join_without_log(config, joined, connector).await,
             Err(error) if data_dir.inventory()?.generations.is_empty() => Err(error),
             Err(error) => {
                 warn!(error = error.to_string(), "the other members did not confirm that this member can be rebuilt");
                 Err(data_dir.refusal(&Conflict::LogMissing.into()).into())
             }
         };
+    }
+    // Traces of a lost log need the stricter checks of a member that does not join.
+    if let Some(joined) = &config.running
+        && !data_dir.inventory()?.implies_log(false)
+    {
+        return join_without_log(config, joined.clone(), connector).await;
     }
     // The ID of a member that has joined comes from its log, because the flags do not determine it.
     let initial: &[InitialMember] = if joins { &[] } else { &config.initial_cluster };
@@ -193,24 +195,30 @@ async fn configured(
         member: config.member.unwrap_or(ID_FROM_LOG),
         voters: initial.iter().map(|member| member.id).collect(),
         incarnation: Incarnation(random()?),
-        // Traces of a lost log need the stricter checks of a member that does not join.
         joins: joins || (config.rejoins && !data_dir.inventory()?.implies_log(false)),
         active_configs: None,
     };
     Ok((boot, others))
 }
 
-/// Warns if the cluster's store needs a larger disk. The member still starts, so that it catches up once it has room.
-async fn check_room(config: &MemberConfig, joined: &Joined, connector: &Connector) {
-    let store_bytes = join::store_bytes(joined, connector).await.unwrap_or(0);
+/// Returns the options with which a member without a log joins. If the cluster's store needs a larger disk, the member only
+/// warns, so that it catches up once it has room.
+async fn join_without_log(
+    config: &MemberConfig,
+    joined: Joined,
+    connector: &Connector,
+) -> Result<(BootOptions, Others), LaunchError> {
+    let store_bytes = join::store_bytes(&joined, connector).await.unwrap_or(0);
     if let Some(shortage) = Room::at(&config.data_dir, config.wal_dir.as_deref()).shortage(store_bytes) {
         warn!(error = shortage.to_string(), "the disk is too small for the cluster that this member joins");
     }
+    // One member's answer is not enough to discard an applied state. See `ask_quorum`.
+    from_cluster(Joined { active_configs: None, ..joined })
 }
 
 /// Asks the running cluster which of its members this one is.
 async fn ask_identity(config: &MemberConfig, connector: &Connector) -> Result<Joined, LaunchError> {
-    join::join(&config.initial_cluster, &config.name, connector).await.map_err(LaunchError::Join)
+    join::join(config, connector).await.map_err(LaunchError::Join)
 }
 
 /// Asks the running cluster for its active configurations, for a member whose log or applied state cannot be used. The
@@ -223,7 +231,7 @@ async fn ask_active_configs(
     let own = match wal::salvage(&mut data_dir.wal()?)? {
         Some(salvaged) => (salvaged.identity.cluster, salvaged.identity.member),
         None => match (ask_identity(config, connector).await, config.member) {
-            // The cluster may have grown since it began, so that `--initial-cluster` no longer lists all members.
+            // The cluster may have other peer URLs on record for this member than its flags.
             (Err(_), Some(member)) if config.state == ClusterState::New => (config.cluster, member),
             (answer, _) => return answer,
         },

@@ -1,5 +1,6 @@
 //! Asks a running cluster for its membership and for this member's ID. (etcd: `--initial-cluster-state`)
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -11,16 +12,23 @@ use quorate_core::request::Member;
 use quorate_core::{ClusterId, NodeId};
 use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::boot::is_sound_quorum;
+use quorate_member::peer::applicant::{self, Found, Mismatch};
 use quorate_member::peer::inquiry;
 use quorate_member::url::Url;
 use quorate_tls::Connector;
+use tokio::time::{Instant, timeout_at};
 
 use super::dial::{chain, open_channel};
 use super::names::{NEW_MEMBER_TIMEOUT, Resolved};
 use super::{ANSWER_TIMEOUT, in_time};
+use crate::config::MemberConfig;
 
-/// The metadata in the reply to `Members` that holds the logical size of the store. Older builds do not send it.
+/// The metadata in the reply to `Members` that holds the logical size of the store.
 const STORE_BYTES: &str = "quorate-store-bytes";
+/// How long the other peers may take once one has answered. Their answers matter if that one lags.
+const LATE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a member of a new cluster waits for a peer that runs already. A machine that is down delays the start by it.
+const FIRST_START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The membership that a running cluster reports to a starting member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +45,24 @@ pub struct Joined {
     pub active_configs: Option<Vec<Vec<NodeId>>>,
 }
 
+impl Joined {
+    /// Returns the membership in `answer`, as `member` sees it.
+    fn new(answer: &pb::MembersResponse, member: NodeId) -> Self {
+        let others = answer.members.iter().filter(|other| other.id != member.0);
+        Self {
+            cluster: ClusterId(answer.cluster_id),
+            member,
+            others: others.map(|other| (NodeId(other.id), peer_urls(other))).collect(),
+            voters: inquiry::voters(answer),
+            active_configs: inquiry::active_configs(answer),
+        }
+    }
+
+    fn of_found(found: Found<'_>) -> Self {
+        Self::new(found.answer, NodeId(found.record.id))
+    }
+}
+
 /// Why the other members did not provide a usable answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
@@ -48,20 +74,28 @@ pub(crate) enum JoinError {
     NoAnswer,
     #[error("the peer belongs to another cluster, {theirs:x} instead of {ours:x}")]
     OtherCluster { theirs: u64, ours: u64 },
-    #[error("the peer does not know the active configurations, or its version is too old to report them")]
+    #[error("the peer is recovering itself, so it does not know the active configurations")]
     NoActiveConfigs,
-    #[error("error validating peerURLs {cluster}: {why}")]
-    Mismatch { cluster: String, why: String },
+    #[error("error validating peerURLs {urls}: {why}. The cluster has {members}")]
+    Mismatch { urls: String, why: Mismatch, members: String },
 }
 
-/// Asks the other members of `--initial-cluster` in turn, until one reports a membership that matches `initial`.
+/// Asks the peers in `--initial-cluster` which member of their cluster has this member's peer URLs.
 ///
 /// # Errors
-/// Returns etcd's error message if no member answers or no answer matches `initial`.
-pub async fn join(initial: &[InitialMember], name: &str, connector: &Connector) -> Result<Joined, String> {
-    ask_all(initial, name, connector, |cluster| async move { match_up(&cluster, initial, name).await })
-        .await
-        .map_err(|error| error.to_string())
+/// No peer answers, or the answers do not identify this member.
+pub(crate) async fn join(config: &MemberConfig, connector: &Connector) -> Result<Joined, String> {
+    let (answers, failures) = ask_peers(config, connector, None).await;
+    failures.iter().for_each(|(url, error)| log_failure(url, error));
+    identify(&answers, config, NEW_MEMBER_TIMEOUT).await.map(Joined::of_found).map_err(|error| error.to_string())
+}
+
+/// Returns the running cluster that this member must join, although its flags describe a new cluster.
+pub(crate) async fn running_cluster(config: &MemberConfig, connector: &Connector) -> Option<Joined> {
+    let (answers, _) = ask_peers(config, connector, Some(Instant::now() + FIRST_START_TIMEOUT)).await;
+    let found = identify(&answers, config, FIRST_START_TIMEOUT).await.ok()?;
+    let initial = Vec::from_iter(config.initial_cluster.iter().map(|member| member.id));
+    found.overrides_new_cluster(&initial).then(|| Joined::of_found(found))
 }
 
 /// Asks the other members in turn for the active configurations, for a member that already knows its own ID.
@@ -74,28 +108,16 @@ pub async fn active_configs(
     (cluster, member): (ClusterId, NodeId),
     connector: &Connector,
 ) -> Result<Joined, String> {
-    ask_all(initial, name, connector, |theirs| async move {
-        if theirs.cluster_id != cluster.0 {
-            return Err(JoinError::OtherCluster { theirs: theirs.cluster_id, ours: cluster.0 });
+    let mut error = JoinError::NoAnswer;
+    for url in initial.iter().filter(|member| member.name != name).flat_map(|member| &member.peer_urls) {
+        match ask(url, None, connector).await {
+            Ok(answer) if inquiry::is_sound(&answer, cluster) => return Ok(Joined::new(&answer, member)),
+            Ok(answer) if answer.cluster_id == cluster.0 => error = JoinError::NoActiveConfigs,
+            Ok(answer) => error = JoinError::OtherCluster { theirs: answer.cluster_id, ours: cluster.0 },
+            Err(error) => log_failure(url, &error),
         }
-        if theirs.active_configs.is_empty() {
-            return Err(JoinError::NoActiveConfigs);
-        }
-        let others = theirs.members.iter().filter(|other| other.id != member.0);
-        let others = others.map(|other| {
-            let urls = other.peer_urls.iter().filter_map(|url| url.parse().ok()).collect();
-            (NodeId(other.id), urls)
-        });
-        Ok(Joined {
-            cluster,
-            member,
-            others: others.collect(),
-            voters: inquiry::voters(&theirs),
-            active_configs: inquiry::active_configs(&theirs),
-        })
-    })
-    .await
-    .map_err(|error| error.to_string())
+    }
+    Err(error.to_string())
 }
 
 /// Returns whether the other members that answer with an intact log form a majority of each active configuration.
@@ -132,25 +154,39 @@ pub(crate) async fn has_quorum_without(
     reports.iter().any(|configs| is_sound_quorum(configs, &running))
 }
 
-async fn ask_all<F: Future<Output = Result<Joined, JoinError>>>(
-    initial: &[InitialMember],
-    name: &str,
+/// Asks the peers in `--initial-cluster` in parallel, and also the members that their answers list. Returns the answers and
+/// the failures that have arrived by `deadline`, or within [`LATE_ANSWER_TIMEOUT`] of the first answer.
+async fn ask_peers(
+    config: &MemberConfig,
     connector: &Connector,
-    check: impl Fn(pb::MembersResponse) -> F,
-) -> Result<Joined, JoinError> {
-    let mut mismatch = None;
-    for url in initial.iter().filter(|member| member.name != name).flat_map(|member| &member.peer_urls) {
-        match ask(url, None, connector).await {
-            Ok(cluster) => match check(cluster).await {
-                Ok(joined) => return Ok(joined),
-                Err(error) => mismatch = Some(error), // This member may lag behind the next one.
-            },
-            Err(error) => {
-                tracing::warn!(url = url.to_string(), error = error.to_string(), "failed to get cluster response")
+    mut deadline: Option<Instant>,
+) -> (Vec<pb::MembersResponse>, Vec<(Url, JoinError)>) {
+    let (mut answers, mut failures, mut pending) = (Vec::new(), Vec::new(), FuturesUnordered::new());
+    let mut asked: BTreeSet<Url> = own_urls(config).into_iter().flatten().cloned().collect();
+    let others = config.initial_cluster.iter().filter(|member| member.name != config.name);
+    let mut urls: Vec<Url> = others.flat_map(|member| member.peer_urls.clone()).collect();
+    loop {
+        for url in urls.drain(..).filter(|url| asked.insert(url.clone())) {
+            pending.push(async move { ask(&url, None, connector).await.map_err(|error| (url.clone(), error)) });
+        }
+        let next = match deadline {
+            Some(deadline) => timeout_at(deadline, pending.next()).await.ok().flatten(),
+            None => pending.next().await,
+        };
+        match next {
+            Some(Ok(answer)) => {
+                deadline.get_or_insert(Instant::now() + LATE_ANSWER_TIMEOUT);
+                urls.extend(answer.members.iter().flat_map(peer_urls));
+                answers.push(answer);
             }
+            Some(Err(failure)) => failures.push(failure),
+            None => return (answers, failures),
         }
     }
-    Err(mismatch.unwrap_or(JoinError::NoAnswer))
+}
+
+fn log_failure(url: &Url, error: &JoinError) {
+    tracing::warn!(url = url.to_string(), error = error.to_string(), "failed to get cluster response");
 }
 
 /// Asks the member at `url` whether the cluster has excluded `incarnation`.
@@ -210,160 +246,110 @@ async fn ask_with_metadata(
 /// Finds this member among the `members` that an etcd reports, as [`join`] does.
 ///
 /// # Errors
-/// Returns etcd's error message if they do not match `initial`.
+/// They do not identify this member.
 pub(crate) async fn match_records(
     cluster: ClusterId,
     members: &[Member],
-    initial: &[InitialMember],
-    name: &str,
+    config: &MemberConfig,
 ) -> Result<Joined, JoinError> {
     let members = members.iter().map(inquiry::record).collect();
-    let cluster = pb::MembersResponse { cluster_id: cluster.0, members, ..pb::MembersResponse::default() };
-    match_up(&cluster, initial, name).await
+    let answer = pb::MembersResponse { cluster_id: cluster.0, members, ..pb::MembersResponse::default() };
+    identify(&[answer], config, NEW_MEMBER_TIMEOUT).await.map(Joined::of_found)
 }
 
-/// Matches members one to one by their peer URLs. A host name matches the addresses that it resolves to.
-/// (etcd: ValidateClusterAndAssignIDs)
-async fn match_up(cluster: &pb::MembersResponse, initial: &[InitialMember], name: &str) -> Result<Joined, JoinError> {
-    let refused = |why: &str| JoinError::Mismatch { cluster: describe(cluster), why: why.to_owned() };
-    let initial = split_unnamed(initial, cluster);
-    if cluster.members.len() != initial.len() {
-        return Err(refused("member count is unequal"));
-    }
-    let ours: Vec<Url> = initial.iter().flat_map(|member| member.peer_urls.clone()).collect();
-    let theirs: Vec<Url> =
-        cluster.members.iter().flat_map(|member| &member.peer_urls).flat_map(|url| url.parse()).collect();
-    let addresses = Resolved::differences(&ours, &theirs, NEW_MEMBER_TIMEOUT).await;
-    let (mut member, mut others) = (None, Vec::new());
-    let mut unmatched: Vec<&InitialMember> = initial.iter().collect();
-    for theirs in &cluster.members {
-        let urls: Option<Vec<Url>> = theirs.peer_urls.iter().map(|url| url.parse().ok()).collect();
-        let Some(urls) = urls.map(sorted) else { return Err(refused("a peer URL is malformed")) };
-        // Exact matches come first: they need no DNS, and several names may resolve to the same address.
-        let exact = unmatched.iter().position(|ours| ours.peer_urls == urls);
-        let resolved = || unmatched.iter().position(|ours| addresses.are_equal(&ours.peer_urls, &urls));
-        let Some(ours) = exact.or_else(resolved).map(|index| unmatched.swap_remove(index)) else {
-            let why = format!("PeerURLs: no match found for existing member ({:x}, {:?})", theirs.id, theirs.peer_urls);
-            return Err(refused(&why));
-        };
-        if ours.name == name {
-            member = Some(NodeId(theirs.id));
-        } else {
-            others.push((NodeId(theirs.id), urls));
-        }
-    }
-    let member = member.ok_or_else(|| refused("this member is not among them"))?;
-    let (voters, active_configs) = (inquiry::voters(cluster), inquiry::active_configs(cluster));
-    Ok(Joined { cluster: ClusterId(cluster.cluster_id), member, others, voters, active_configs })
-}
-
-/// Divides the URLs without a name among the members of `cluster` that have them, because `--initial-cluster` does not show
-/// which of them belong together.
-fn split_unnamed(initial: &[InitialMember], cluster: &pb::MembersResponse) -> Vec<InitialMember> {
-    let (unnamed, mut members): (Vec<_>, Vec<_>) = initial.iter().cloned().partition(|member| member.name.is_empty());
-    for mut rest in unnamed {
-        for theirs in &cluster.members {
-            let urls: Vec<Url> = theirs.peer_urls.iter().flat_map(|url| url.parse()).collect();
-            let peer_urls = rest.peer_urls.extract_if(.., |url| urls.contains(url)).collect();
-            members.push(InitialMember { id: NodeId(theirs.id), name: String::new(), peer_urls });
-        }
-        members.push(rest);
-    }
-    members.retain(|member| !member.peer_urls.is_empty());
-    members
-}
-
-fn sorted(mut urls: Vec<Url>) -> Vec<Url> {
-    urls.sort();
-    urls
-}
-
-/// Formats a cluster as etcd does.
-fn describe(cluster: &pb::MembersResponse) -> String {
-    let list = |texts: &[String]| texts.join(" ");
-    let member = |member: &pb::Member| {
-        let (peers, clients) = (list(&member.peer_urls), list(&member.client_urls));
-        let (id, name, learner) = (member.id, &member.name, member.is_learner);
-        format!(
-            "&{{ID:{id:x} RaftAttributes:{{PeerURLs:[{peers}] IsLearner:{learner}}} \
-             Attributes:{{Name:{name} ClientURLs:[{clients}]}}}}"
-        )
+/// Finds this member's record in `answers`. A host name matches the addresses that it resolves to within `timeout`.
+///
+/// Differs from etcd, which also requires that `--initial-cluster` lists exactly the other members.
+async fn identify<'a>(
+    answers: &'a [pb::MembersResponse],
+    config: &MemberConfig,
+    timeout: Duration,
+) -> Result<Found<'a>, JoinError> {
+    let first = answers.first().ok_or(JoinError::NoAnswer)?;
+    // A member may change its name if `--initial-cluster` confirms that the name belongs to its URLs.
+    let name = config.member.is_none().then_some(config.name.as_str());
+    let find = |addresses: &Resolved| {
+        applicant::find(answers, name, |record| {
+            own_urls(config).iter().any(|own| addresses.are_equal(own, &peer_urls(record)))
+        })
     };
-    let members: Vec<String> = cluster.members.iter().map(member).collect();
-    format!("{{ClusterID:{:x} Members:[{}] RemovedMemberIDs:[]}}", cluster.cluster_id, members.join(" "))
+    // Exact matches come first, because they need no DNS, and several names may resolve to the same address.
+    let mut found = find(&Resolved::default());
+    if found == Err(Mismatch::NotAMember) {
+        let theirs: BTreeSet<Url> = answers.iter().flat_map(|answer| &answer.members).flat_map(peer_urls).collect();
+        found = find(&Resolved::differences(&config.advertise_peer_urls, &Vec::from_iter(theirs), timeout).await);
+    }
+    found.map_err(|why| {
+        let urls = Vec::from_iter(config.advertise_peer_urls.iter().map(Url::to_string)).join(",");
+        let members = first.members.iter().flat_map(|it| it.peer_urls.iter().map(|url| format!("{}={url}", it.name)));
+        JoinError::Mismatch { urls, why, members: Vec::from_iter(members).join(",") }
+    })
+}
+
+/// Returns the advertised peer URLs, and their spelling in `--initial-cluster` if that has the same addresses.
+fn own_urls(config: &MemberConfig) -> Vec<&[Url]> {
+    let listed = config.initial_cluster.iter().filter(|member| Some(member.id) == config.member);
+    listed.map(|member| &member.peer_urls[..]).chain([&config.advertise_peer_urls[..]]).collect()
+}
+
+fn peer_urls(record: &pb::Member) -> Vec<Url> {
+    record.peer_urls.iter().filter_map(|url| url.parse().ok()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::CommandLine;
 
+    /// Returns the ID that the member `own` at `host` finds in a cluster with members at `hosts`, whose IDs start at 1.
     #[tokio::main(flavor = "current_thread")]
-    async fn match_up(
-        cluster: &pb::MembersResponse,
-        initial: &[InitialMember],
-        name: &str,
-    ) -> Result<Joined, JoinError> {
-        super::match_up(cluster, initial, name).await
+    async fn own_id(host: &str, initial_cluster: &str, hosts: &[&str]) -> Result<u64, String> {
+        let args = [
+            "--name=own".to_owned(),
+            "--initial-cluster-state=existing".to_owned(),
+            format!("--initial-advertise-peer-urls=http://{host}:2380"),
+            format!("--initial-cluster={initial_cluster}"),
+        ];
+        let Ok(CommandLine::Serve(config)) = CommandLine::parse(&args, &[].into()) else { panic!("{args:?}") };
+        let member = |(host, id)| Member {
+            id: NodeId(id),
+            name: if id == 1 { "first".to_owned() } else { String::new() },
+            peer_urls: vec![format!("http://{host}:2380")],
+            client_urls: Vec::new(),
+            is_learner: false,
+        };
+        let members = Vec::from_iter(hosts.iter().zip(1..).map(member));
+        let joined = match_records(ClusterId(0xc1), &members, &config).await.map_err(|error| error.to_string())?;
+        assert_eq!((joined.cluster, joined.others.len()), (ClusterId(0xc1), hosts.len() - 1));
+        Ok(joined.member.0)
     }
 
-    fn initial(names: &[&str]) -> Vec<InitialMember> {
-        let member = |name: &&str| InitialMember {
-            id: NodeId(0),
-            name: (*name).to_owned(),
-            peer_urls: vec![format!("http://{name}:2380").parse().unwrap()],
-        };
-        names.iter().map(member).collect()
-    }
-
-    fn cluster(names: &[&str]) -> pb::MembersResponse {
-        let member = |(n, name): (usize, &&str)| pb::Member {
-            id: n as u64 + 7,
-            peer_urls: vec![format!("http://{name}:2380")],
-            ..pb::Member::default()
-        };
-        let members = names.iter().enumerate().map(member).collect();
-        pb::MembersResponse { cluster_id: 0xc1, members, ..pb::MembersResponse::default() }
-    }
+    const PEER: &str = "peer=http://127.0.0.9:2380";
 
     #[test]
-    fn a_member_is_whom_the_cluster_says_has_its_urls() {
-        let mut theirs = cluster(&["a", "b"]);
-        theirs.members[1].is_learner = true;
-        let joined = match_up(&theirs, &initial(&["b", "a"]), "b").unwrap();
-        assert_eq!(joined.active_configs, None, "an older build does not say");
-        theirs.active_configs = vec![pb::Voters { ids: vec![7] }];
-        let joined = match_up(&theirs, &initial(&["b", "a"]), "b").unwrap();
-        assert_eq!(joined.active_configs, Some(vec![vec![NodeId(7)]]));
-        assert_eq!((joined.cluster, joined.member, joined.voters), (ClusterId(0xc1), NodeId(8), vec![NodeId(7)]));
-        assert_eq!(joined.others, [(NodeId(7), vec!["http://a:2380".parse().unwrap()])]);
+    fn only_the_advertised_urls_identify_a_member() {
+        for list in [PEER, "own=http://127.0.0.3:2380", "former=http://127.0.0.2:2380"] {
+            assert_eq!(own_id("127.0.0.2", list, &["127.0.0.1", "127.0.0.2", "127.0.0.3"]), Ok(2), "{list}");
+        }
+        assert_eq!(
+            own_id("127.0.0.2", PEER, &["127.0.0.1"]).unwrap_err(),
+            "error validating peerURLs http://127.0.0.2:2380: no member has these peer URLs. The cluster has \
+             first=http://127.0.0.1:2380"
+        );
     }
 
     #[test]
     fn a_host_name_matches_its_address_in_both_directions() {
         for (theirs, ours) in [("127.0.0.1", "localhost"), ("localhost", "127.0.0.1")] {
-            let (theirs, ours) = (cluster(&["127.0.0.2", theirs]), initial(&[ours, "127.0.0.2"]));
-            assert_eq!(match_up(&theirs, &ours, "127.0.0.2").unwrap().member, NodeId(7));
-            assert_eq!(match_up(&theirs, &ours, &ours[0].name).unwrap().member, NodeId(8));
+            assert_eq!(own_id(ours, PEER, &["127.0.0.2", theirs]), Ok(2));
+            assert_eq!(own_id(ours, PEER, &[theirs, ours]), Ok(2), "an exact match comes first");
         }
-        let twice = match_up(&cluster(&["127.0.0.1", "localhost"]), &initial(&["127.0.0.1", "127.0.0.2"]), "127.0.0.1");
-        assert!(twice.unwrap_err().to_string().contains("no match found"), "one entry stands for one member");
     }
 
     #[test]
-    fn another_membership_than_told_is_refused() {
-        let of =
-            |theirs: &[&str], ours: &[&str]| match_up(&cluster(theirs), &initial(ours), "b").unwrap_err().to_string();
-        let unequal = of(&["a"], &["a", "b"]);
-        assert_eq!(
-            unequal,
-            "error validating peerURLs {ClusterID:c1 Members:[&{ID:7 RaftAttributes:{PeerURLs:[http://a:2380] \
-             IsLearner:false} Attributes:{Name: ClientURLs:[]}}] RemovedMemberIDs:[]}: member count is unequal"
-        );
-        let other = of(&["a", "127.0.0.3"], &["a", "127.0.0.2"]);
-        assert!(
-            other.ends_with("PeerURLs: no match found for existing member (8, [\"http://127.0.0.3:2380\"])"),
-            "{other}"
-        );
-        assert!(of(&["a", "c"], &["a", "c"]).ends_with("this member is not among them"));
+    fn a_member_gets_a_new_name_only_if_the_initial_cluster_has_it() {
+        assert_eq!(own_id("127.0.0.1", "own=http://127.0.0.1:2380", &["127.0.0.1"]), Ok(1));
+        let error = own_id("127.0.0.1", "first=http://127.0.0.1:2380", &["127.0.0.1"]).unwrap_err();
+        assert!(error.contains("belong to the member \"first\""), "{error}");
     }
 }

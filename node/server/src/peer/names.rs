@@ -14,7 +14,7 @@ use tracing::warn;
 
 /// How long a new member waits for names. A pod's DNS record often appears only after the pod has started. (etcd)
 pub(crate) const NEW_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a member with data waits for its own name. It can start without the answer.
+/// How long a member of an existing cluster waits for its name in `--initial-cluster`. It can start without the answer.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -79,9 +79,10 @@ impl Failure {
             }
             LaunchError::Join(text) if text.starts_with(JOIN_REFUSED) => ("cannot join the cluster", None),
             LaunchError::Join(_) => {
-                let advice = "A member without data can join only a running cluster to which it was added. Run \
-                              `quoratectl member add`, and use the --initial-cluster that it prints. To create a new \
-                              cluster instead, set --initial-cluster-state=new.";
+                let advice = "A member without data needs a running peer in --initial-cluster, and the --name and \
+                              --initial-advertise-peer-urls that `quoratectl member list` shows for it. If it is not \
+                              listed, run `quoratectl member add`. To create a new cluster instead, set \
+                              --initial-cluster-state=new.";
                 ("cannot join the cluster", Some(advice.to_owned()))
             }
             LaunchError::Archived(_) => ("refusing to start an empty cluster", None),

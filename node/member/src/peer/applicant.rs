@@ -1,0 +1,139 @@
+//! Decides which member of a running cluster a process without a log is.
+//!
+//! The process is the member that has its peer URLs. Its `--initial-cluster` only names peers to ask, so that list may be
+//! incomplete or outdated. No answer can make the start unsafe:
+//!
+//! - The member starts as *recovering*, with a new incarnation. It never founds a cluster, and it does not vote until a quorum
+//!   of the others has readmitted it.
+//! - A peer that lags may report a member that has since been removed. IDs are never used again, so the cluster refuses that ID.
+
+use quorate_api::quorate::peer::v1 as pb;
+use quorate_core::NodeId;
+
+/// Why the answers of the peers do not identify the process.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Mismatch {
+    /// The process was never added, or it was removed.
+    #[error("no member has these peer URLs")]
+    NotAMember,
+    /// The URLs belong to a member with this name, which may still be running.
+    #[error("these peer URLs belong to the member {0:?}")]
+    OtherName(String),
+    /// The peers belong to different clusters, or one of them has missed a change of the URLs.
+    #[error("the peers disagree about which member has these peer URLs")]
+    Ambiguous,
+}
+
+/// The record of the process in a running cluster.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Found<'a> {
+    /// The answer that contains the record. It is from a peer with an intact log, if any of those has the record.
+    pub answer: &'a pb::MembersResponse,
+    /// The record.
+    pub record: &'a pb::Member,
+}
+
+/// Finds the record that `has_own_urls` in the `answers` of the peers.
+///
+/// With a `name`, the record must have that name, unless its member has never started. That keeps a process whose flags were
+/// copied from another member from taking that member's place.
+///
+/// # Errors
+/// See [`Mismatch`].
+pub fn find<'a>(
+    answers: &'a [pb::MembersResponse],
+    name: Option<&str>,
+    has_own_urls: impl Fn(&pb::Member) -> bool,
+) -> Result<Found<'a>, Mismatch> {
+    let is_removed = |(cluster, id)| answers.iter().any(|it| it.cluster_id == cluster && it.removed.contains(&id));
+    let records = answers.iter().flat_map(|answer| answer.members.iter().map(move |record| Found { answer, record }));
+    let own: Vec<Found<'_>> = records.filter(|it| has_own_urls(it.record) && !is_removed(it.ids())).collect();
+    let found = *own.iter().min_by_key(|it| it.answer.active_configs.is_empty()).ok_or(Mismatch::NotAMember)?;
+    if own.iter().any(|it| it.ids() != found.ids()) {
+        return Err(Mismatch::Ambiguous);
+    }
+    let mut names = own.iter().map(|it| it.record.name.as_str()).filter(|it| !it.is_empty());
+    match (name, names.clone().next()) {
+        (Some(name), Some(other)) if !names.any(|it| it == name) => Err(Mismatch::OtherName(other.to_owned())),
+        _ => Ok(found),
+    }
+}
+
+impl Found<'_> {
+    /// Returns whether the process joins this cluster although its flags describe a new one, whose members have the IDs `initial`.
+    ///
+    /// IDs depend on the cluster's token. If the running cluster has never had any of them, the operator may have chosen another
+    /// token in order to replace it. The process then joins only if it has just been added.
+    #[must_use]
+    pub fn overrides_new_cluster(&self, initial: &[NodeId]) -> bool {
+        let pb::MembersResponse { members, removed, active_configs, .. } = self.answer;
+        let mut ids = members.iter().map(|member| &member.id).chain(removed);
+        let has_same_token = ids.any(|id| initial.contains(&NodeId(*id)));
+        !active_configs.is_empty() && (has_same_token || self.record.name.is_empty())
+    }
+
+    fn ids(&self) -> (u64, u64) {
+        (self.answer.cluster_id, self.record.id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the answer of a peer with an intact log. Each member has an ID, a name and a URL.
+    fn answer(members: &[(u64, &str, &str)], removed: &[u64]) -> pb::MembersResponse {
+        let record = |&(id, name, url): &(u64, &str, &str)| pb::Member {
+            id,
+            name: name.to_owned(),
+            peer_urls: vec![url.to_owned()],
+            ..pb::Member::default()
+        };
+        pb::MembersResponse {
+            cluster_id: 0xc1,
+            members: members.iter().map(record).collect(),
+            active_configs: vec![pb::Voters { ids: vec![1] }],
+            removed: removed.to_vec(),
+            is_excluded: false,
+        }
+    }
+
+    fn own_id(answers: &[pb::MembersResponse], name: Option<&str>) -> Result<u64, Mismatch> {
+        find(answers, name, |record| record.peer_urls == ["own"]).map(|found| found.record.id)
+    }
+
+    #[test]
+    fn a_peer_that_lags_does_not_bring_back_a_removed_member() {
+        let before = answer(&[(1, "a", "a"), (2, "b", "own")], &[]);
+        let removed = answer(&[(1, "a", "a")], &[2]);
+        let added_again = answer(&[(1, "a", "a"), (3, "", "own")], &[2]);
+        assert_eq!(own_id(&[before.clone(), removed.clone()], None), Err(Mismatch::NotAMember));
+        assert_eq!(own_id(&[before, removed, added_again], Some("c")), Ok(3));
+    }
+
+    #[test]
+    fn another_cluster_counts_only_if_it_has_the_same_urls() {
+        let ours = answer(&[(2, "b", "own")], &[]);
+        let other = |url| pb::MembersResponse { cluster_id: 0xc2, ..answer(&[(5, "e", url)], &[2]) };
+        assert_eq!(own_id(&[other("e"), ours.clone()], None), Ok(2));
+        assert_eq!(own_id(&[other("own"), ours], None), Err(Mismatch::Ambiguous));
+    }
+
+    #[test]
+    fn a_process_does_not_take_the_place_of_a_member_with_another_name() {
+        let answers = [answer(&[(2, "", "own")], &[]), answer(&[(2, "b", "own")], &[])];
+        assert_eq!(own_id(&answers, Some("c")), Err(Mismatch::OtherName("b".to_owned())));
+        assert_eq!([own_id(&answers, Some("b")), own_id(&answers, None)], [Ok(2), Ok(2)]);
+    }
+
+    #[test]
+    fn another_token_founds_another_cluster_unless_the_member_was_just_added() {
+        let joins = |answer: pb::MembersResponse, initial| {
+            find(&[answer], None, |_| true).unwrap().overrides_new_cluster(&[NodeId(initial)])
+        };
+        let running = answer(&[(2, "b", "own")], &[1]);
+        assert_eq!([1, 2, 9].map(|initial| joins(running.clone(), initial)), [true, true, false]);
+        assert!(joins(answer(&[(2, "", "own")], &[]), 9));
+        assert!(!joins(pb::MembersResponse { active_configs: Vec::new(), ..running }, 2), "the peer is recovering too");
+    }
+}
