@@ -1,7 +1,7 @@
 //! The *side runs* of a search: the component tests and the runs of `liveness` that it adds to its main runs.
 //!
 //! They find bugs that main runs rarely reach, and find them early. A search is therefore divided into *rounds* of
-//! [`PERIOD`] seeds. A round with side runs has every test and every scenario, and such rounds become rarer.
+//! [`PERIOD`] seeds. A round with side runs has every test and every scenario. After the first rounds, few have them.
 
 use super::kinds::{self, Kind};
 use super::liveness;
@@ -10,6 +10,8 @@ use super::liveness;
 const PERIOD: u64 = 19;
 /// All of this many first rounds have side runs. They take about 40 CPU seconds.
 const FULL_ROUNDS: u64 = 3;
+/// After those, one in this many rounds has side runs, so that a long search keeps trying new seeds of each test.
+const LATER_ONE_IN: u64 = 100;
 /// A test runs with as many seeds in one turn as take this many microseconds, but at least once.
 const TURN_MICROS: u64 = 16_000;
 
@@ -32,9 +34,8 @@ pub(crate) fn of(seed: u64, position: u64) -> Vec<SideRun> {
     tests.chain(scenario.map(|seed| (kinds::named("liveness"), seed))).collect()
 }
 
-/// After the first rounds, only those whose number is a square have side runs.
 fn has_side_runs(round: u64) -> bool {
-    round < FULL_ROUNDS || round.isqrt().pow(2) == round
+    round < FULL_ROUNDS || round.is_multiple_of(LATER_ONE_IN)
 }
 
 /// Returns other seeds for the same test or scenario, to find out whether a suspicion recurs. A run of `liveness` takes far
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_minutes_on_two_cores_spend_about_nine_tenths_on_main_runs() {
+    fn ten_minutes_on_two_cores_spend_about_a_twentieth_on_side_runs() {
         let (mut main, mut side) = (0, 0);
         for position in 0.. {
             main += kinds::main().cost_micros.unwrap();
@@ -79,6 +80,6 @@ mod tests {
                 break;
             }
         }
-        assert!((88..=94).contains(&(100 * main / (main + side))), "{main} and {side}");
+        assert!((3..=6).contains(&(100 * side / (main + side))), "{main} and {side}");
     }
 }
