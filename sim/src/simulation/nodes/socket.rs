@@ -88,6 +88,9 @@ impl Socket {
 
     /// Returns the result of a call that has ended, if there is one.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Option<Transfer> {
+        if self.calls.is_empty() {
+            return None;
+        }
         // With buggify, madsim would delay a fifth of the frames by seconds, and no leader would last.
         let is_buggified = buggify::is_enabled();
         is_buggified.then(buggify::disable);

@@ -23,6 +23,8 @@ pub(super) struct Succession {
     /// When the member last granted a pre-vote in this term.
     granted: Option<Instant>,
     streams: BTreeMap<NodeId, Streams>,
+    /// Whether any of `streams` has stalled.
+    has_stalled: bool,
     /// The leader whose streams were open in both directions, and until when.
     two_way_until: Option<(NodeId, Instant)>,
     /// The result of `can_hear_quorum` at the start of the step, when the timers run.
@@ -56,7 +58,8 @@ impl Succession {
     pub(super) fn can_hear_quorum(&self, step: &Step<'_>) -> bool {
         let is_heard = |id: &&NodeId| self.streams.get(id).is_none_or(|it| !it.is_stalled);
         let sets = [&step.after.config.voters, &step.after.config.outgoing];
-        sets.iter().all(|set| set.is_empty() || 2 * set.keys().filter(is_heard).count() > set.len())
+        !self.has_stalled
+            || sets.iter().all(|set| set.is_empty() || 2 * set.keys().filter(is_heard).count() > set.len())
     }
 
     /// Returns whether the step shows that a leader which was not lost yet has stepped down.
@@ -139,6 +142,7 @@ impl Succession {
 
     fn observe_streams(&mut self, step: &Step<'_>, peer: NodeId, streams: Streams) {
         let earlier = self.streams.insert(peer, streams).unwrap_or_default();
+        self.has_stalled = self.streams.values().any(|it| it.is_stalled);
         let [was_open, is_open] = [earlier, streams].map(|it| [it.has_dialled, it.has_accepted]);
         if (0..2).any(|side| is_open[side] && !was_open[side]) {
             self.observe_opening(step);
