@@ -53,6 +53,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/index-limit": policy => Plain(memory::outgrow),
     /// A member without room for two copies is rebuilt once, and only while the others are healthy and the store fits.
     "protocol/rebuild" => Plain(rebuild::second_failure),
+    /// A member that gets room before its rebuild has begun keeps its copy.
+    "protocol/rebuild-averted" => Plain(rebuild::room_in_time),
     /// A short disk, a large index and a hung applier overlap, and the effect of each lasts as long as its cause.
     "protocol/several-causes" => Plain(causes::overlap),
     /// A member takes no snapshot whose index would not fit.

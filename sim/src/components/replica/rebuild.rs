@@ -1,6 +1,7 @@
 //! A member whose disk has room for only one copy of the store.
 
 use quorate_core::entry::RecoveryState;
+use quorate_core::raft::Body;
 use quorate_core::replica::io::{Input, Output};
 use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::rng::Rng;
@@ -9,7 +10,7 @@ use quorate_core::{Incarnation, NodeId};
 use super::steps::{ONE, SHORT_LOG, THREE, TWO, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command};
-use crate::components::in_memory::replica::Cluster;
+use crate::components::in_memory::replica::{CHUNKS, Cluster, body};
 use crate::plan::draw::one_of;
 
 const MARGIN_MIB: u64 = 128;
@@ -33,12 +34,27 @@ enum Trouble {
 struct Site {
     cluster: Cluster,
     store_mib: u64,
+    /// The size of the disk of member 3.
+    disk_mib: u64,
     /// The troubles that last.
     troubles: Vec<Trouble>,
     rebuilds: u64,
 }
 
 impl Site {
+    /// Returns a site whose member 3 has stepped aside, because it needs a snapshot that does not fit beside its store.
+    fn with_member_aside(rng: &mut Rng) -> Outcome<Self> {
+        let cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
+        let store_mib = 200 + rng.below(170);
+        let mut site = Self { cluster, store_mib, disk_mib: SMALL_DISK_MIB, troubles: Vec::new(), rebuilds: 0 };
+        site.cluster[THREE].may_differ = true;
+        site.run(1);
+        site.cluster.leave_behind(THREE, 6, 1_000);
+        site.run(10);
+        require!(site.cluster[THREE].replica.is_aside(), "the member takes a snapshot that does not fit");
+        Ok(site)
+    }
+
     fn measurement(&self, id: NodeId) -> Measurement {
         let store_mib = match (id, self.rebuilds) {
             (THREE, 0) => OLD_STORE_MIB,
@@ -47,7 +63,7 @@ impl Site {
             _ => self.store_mib,
         };
         let (room, free_mib) = match id {
-            THREE => (Room::Enough, SMALL_DISK_MIB - store_mib),
+            THREE => (Room::Enough, self.disk_mib - store_mib),
             _ if self.troubles.contains(&Trouble::Short(id)) => (Room::Short, MARGIN_MIB - 1),
             _ => (Room::Enough, AMPLE_DISK_MIB),
         };
@@ -91,13 +107,7 @@ fn draw_trouble(rng: &mut Rng) -> Trouble {
 /// Member 3 needs a snapshot that does not fit beside its store. Further failures begin at any stage of its way
 /// back, and end one at a time.
 pub(super) fn second_failure(rng: &mut Rng) -> Outcome {
-    let cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
-    let mut site = Site { cluster, store_mib: 200 + rng.below(170), troubles: Vec::new(), rebuilds: 0 };
-    site.cluster[THREE].may_differ = true;
-    site.run(1);
-    site.cluster.leave_behind(THREE, 6, 1_000);
-    site.run(10);
-    require!(site.cluster[THREE].replica.is_aside(), "the member takes a snapshot that does not fit");
+    let mut site = Site::with_member_aside(rng)?;
     site.run(60);
     same!("the rebuilds after a brief shortage", site.rebuilds, 0);
     site.run(rng.below(50));
@@ -128,5 +138,28 @@ pub(super) fn second_failure(rng: &mut Rng) -> Outcome {
     same!("the answer of the rebuilt member", site.cluster.outcome(id), Some(Ok(())));
     let [own, others] = [THREE, ONE].map(|id| site.cluster[id].store.view());
     same!("the state and the alarms", (own.state_hash(), own.alarms().count()), (others.state_hash(), 0));
+    Ok(())
+}
+
+/// Member 3 asks for its exclusion, but its requests are lost. Its disk then grows, so it must stop asking.
+pub(super) fn room_in_time(rng: &mut Rng) -> Outcome {
+    let mut site = Site::with_member_aside(rng)?;
+    site.cluster[THREE].holds = |it| matches!(body(it), Some(Body::Damaged { .. }));
+    site.run(150);
+    suspect_unless!(!site.cluster[THREE].held.is_empty(), "a member without room does not ask for its exclusion");
+
+    // An installed snapshot would end the requests in any case.
+    site.cluster[ONE].holds = CHUNKS;
+    site.disk_mib = AMPLE_DISK_MIB;
+    site.run(1);
+    site.cluster[THREE].held.clear();
+    site.run(3 + rng.below(5));
+    require!(site.cluster[THREE].held.is_empty(), "a member that has room again asks for its exclusion");
+
+    site.cluster.resume(THREE);
+    site.cluster.resume(ONE);
+    site.run(100);
+    same!("the rebuilds", site.rebuilds, 0);
+    suspect_unless!(!site.cluster[THREE].replica.is_aside(), "a member that has room again stays out of service");
     Ok(())
 }
