@@ -102,6 +102,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-finalization" => Plain(policy::finalization),
     /// A restored leader without keys uploads no plaintext beside an encrypted timeline.
     "member/archive-late-member" => Plain(policy::late_member),
+    /// Before the cluster has a policy, a leader without keys adds no plaintext to its predecessor's encrypted timeline.
+    "member/archive-successor" => Plain(policy::successor_without_keys),
     /// A shorter retention applies once all voters have it.
     "member/archive-retention" => Plain(policy::retention),
     /// Members that restart without `--archive-retention` keep the cluster's longer retention.

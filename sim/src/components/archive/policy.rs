@@ -88,13 +88,33 @@ pub(crate) fn finalization(rng: &mut Rng) -> Outcome {
     finalize_with(&mut cluster, "key")
 }
 
+/// Gives the stored objects the form of encrypted ones. The server does that for each upload.
+fn encrypt_objects(cluster: &mut Cluster) {
+    for (name, object) in cluster.bucket.objects.0.iter_mut().filter(|(name, _)| holds_data(name)) {
+        *object = wrap_ciphertext(name, object);
+    }
+}
+
+pub(crate) fn successor_without_keys(rng: &mut Rng) -> Outcome {
+    let mut cluster = starting(["key", "key", ""], rng);
+    cluster.load(2, MINUTE);
+    encrypt_objects(&mut cluster);
+    cluster.elect(2);
+    cluster.load(2, MINUTE);
+    let mut plaintext = cluster.names("");
+    plaintext.retain(|name| holds_data(name) && !cluster.keys.contains_key(name));
+    require!(plaintext.is_empty(), "an encrypted timeline continues with the plaintext {plaintext:?}");
+    let error = cluster.report().error.as_ref();
+    let is_explained = error.is_some_and(|it| it.contains("--archive-recipients"));
+    suspect_unless!(is_explained, "a leader without keys reports {error:?}");
+    finalize_with(&mut cluster, "key")
+}
+
 pub(crate) fn late_member(rng: &mut Rng) -> Outcome {
     let [mut plain, mut encrypted] = [""; 2].map(|missing| starting(["key", missing, "key"], rng));
     plain.bucket.objects = aged(0, rng.next_u64()).bucket.objects;
     encrypted.bucket.objects = plain.bucket.objects.clone();
-    for (name, object) in encrypted.bucket.objects.0.iter_mut().filter(|(name, _)| holds_data(name)) {
-        *object = wrap_ciphertext(name, object);
-    }
+    encrypt_objects(&mut encrypted);
     let mut forgetful = starting([""; MEMBERS], rng);
     forgetful.bucket.objects = encrypted.bucket.objects.clone();
     forget_keys(&mut forgetful, rng)?;

@@ -320,6 +320,10 @@ pub(crate) fn lagging_successor(rng: &mut Rng) -> Outcome {
         cluster.hang(hung);
         write(&mut cluster, true);
     }
+    if rng.chance(1, 2) {
+        // The successor's first segment then has no entry of its own term, so only the marks show who has dated it.
+        cluster.load(200, SECOND / 10);
+    }
     cluster.elect(1);
     cluster.restart(0);
     cluster.bucket.condition = Condition::Healthy;
