@@ -145,7 +145,8 @@ fn forget_keys(cluster: &mut Cluster, rng: &mut Rng) -> Outcome {
         cluster.elect(leader);
         cluster.load(2, MINUTE);
         cluster.bucket.condition = Condition::Healthy;
-        cluster.load(1, MINUTE);
+        // After several timeouts, the leader waits up to 80 s for a lost reply about a head.
+        cluster.load(1, 2 * MINUTE);
         require!(cluster.names("") == objects, "plaintext is uploaded beside an encrypted timeline");
         let report = cluster.report();
         suspect_unless!(
