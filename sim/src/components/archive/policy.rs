@@ -118,6 +118,11 @@ pub(crate) fn late_member(rng: &mut Rng) -> Outcome {
     let mut forgetful = starting([""; MEMBERS], rng);
     forgetful.bucket.objects = encrypted.bucket.objects.clone();
     forget_keys(&mut forgetful, rng)?;
+    if rng.chance(1, 2) {
+        // A damaged part does not show whether its timeline is encrypted.
+        let part = plain.names("-last").pop().ok_or("there is no base")?;
+        plain.bucket.objects.0.insert(part, "damaged".into());
+    }
     plain.load(2, MINUTE);
     require!(plain.report().encrypted_neighbor.is_none(), "a plain timeline counts as encrypted");
     suspect_unless!(

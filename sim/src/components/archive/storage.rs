@@ -63,9 +63,13 @@ pub(crate) fn unshared(rng: &mut Rng) -> Outcome {
     cluster.load(1, MINUTE);
     suspect_unless!(cluster.run_followers(60).is_empty(), "a follower misses a shared archive");
 
-    // The stray storage is empty, or has the timeline as a former leader has left it.
+    // The stray storage is empty, or has the timeline as a former leader has left it, perhaps with a damaged head.
     let has_head = rng.chance(1, 2);
-    cluster.stray = Some((stray, if has_head { cluster.bucket.objects.clone() } else { Objects::default() }));
+    let mut objects = if has_head { cluster.bucket.objects.clone() } else { Objects::default() };
+    if has_head && rng.chance(1, 2) {
+        objects.0.extend(cluster.names("heads/").into_iter().map(|name| (name, "damaged".into())));
+    }
+    cluster.stray = Some((stray, objects));
     cluster.elect(cluster.leader);
     require!(cluster.run_followers(if has_head { 70 } else { 10 }) == [stray], "{} is not reported", Name(stray));
     cluster.run_followers(60);

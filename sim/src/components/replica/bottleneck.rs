@@ -40,6 +40,10 @@ pub(super) fn overtaken(rng: &mut Rng) -> Outcome {
     let count = PUTS_MIN + below(rng, 100);
     puts.extend(cluster.ask_all(ONE, (0..count).map(|_| command(put(1_000))).collect()));
     suspect_unless!(cluster[ONE].replica.defers_own_writes(), "a leader with slow links defers no write");
+    suspect_unless!(
+        !cluster[ONE].replica.is_choked(),
+        "a leader reports that it is choked before any write has failed"
+    );
     for _ in 0..STAGE_HEARTBEATS {
         deliver_late(&mut cluster, &mut in_flight);
     }

@@ -52,6 +52,9 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
         }
     }
     check_with_v3_authentication(&mut member, &model, rng)?;
+    if !model.is_enabled {
+        check_changed_password(&mut member)?;
+    }
     let before = member.store.view().v2().bytes();
     member.store.check_deep(&member.rows);
     member.restore(rng)?;
@@ -91,6 +94,20 @@ fn check_with_v3_authentication(member: &mut Standalone, model: &Model, rng: &mu
         same!("whether {request:?} is allowed", member.call_v2(request.clone()).reply.status != 401, is_allowed);
     }
     same!("the status of a guest's list of users", member.call_v2(http("GET", "/v2/auth/users", "")).reply.status, 401);
+    Ok(())
+}
+
+/// The v3 user `root` opens a watch, which must end when that user gets another password.
+fn check_changed_password(member: &mut Standalone) -> Outcome {
+    let credentials = Credentials::Basic("root".into(), "one".into());
+    let request = Request { credentials, ..http("GET", "/v2/keys/a?wait=true&stream=true", "") };
+    let Body::Watch(mut watch) = member.call_v2(request).reply.body else { return Err("root cannot watch".into()) };
+    let progress = watch.poll(&member.store.view(), 0);
+    require!(!matches!(progress, WatchProgress::End(_)), "a permitted watch ends: {progress:?}");
+    let change = AuthCommand::UserChangePassword { name: "root".into(), password: Some(hash_of("two")) };
+    require!(member.apply(Author::Member, Command::Auth(change)).is_ok(), "the password cannot be changed");
+    let progress = watch.poll(&member.store.view(), 0);
+    require!(matches!(progress, WatchProgress::End(_)), "a watch outlives its password: {progress:?}");
     Ok(())
 }
 

@@ -56,6 +56,17 @@ fn a_diverged_member_that_is_elected_again_tries_another_intact_voter() {
 }
 
 #[test]
+fn a_leader_counts_as_choked_for_the_time_of_a_trial() {
+    let mut policy = policy();
+    decide(&mut policy, &healthy(0));
+    assert!(!policy.was_choked(at(0)));
+    decide(&mut policy, &choked(1, 1_000));
+    decide(&mut policy, &healthy(2));
+    assert!(policy.was_choked(at(2)));
+    assert!(!policy.was_choked(at(1) + policy.trial()));
+}
+
+#[test]
 fn a_successor_hands_back_only_if_it_is_clearly_slower() {
     for (throughput, expected) in [(749, Some((2, HandoverReason::FasterLink))), (750, None)] {
         let mut policy = policy();
