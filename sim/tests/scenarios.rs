@@ -68,3 +68,28 @@ fn each_committed_scenario_passes_and_fails_with_the_mutant_of_its_bug() {
         assert_eq!(code, Some(0), "{name}: {output}");
     }
 }
+
+#[test]
+#[cfg(feature = "mutants")]
+fn a_mutant_that_repeats_snapshots_under_a_light_load_is_reported() {
+    let mut text = "set members=3\nset duration=6s\nset fault-classes=none\nset thresholds=listed\nset admins=0\n\
+                    set late-start=off\nset auth=off\nset quota-bytes=off\nset drills=off\nset clients=4\n\
+                    set clients-follow=script\nset catchup-entries=1\nset flush-batches=1\nset restore-latency=0s\n\
+                    set network-delay=10ms\nset network-jitter=0s\nset sync-latency=5ms\nset apply-latency=1ms\n\
+                    2s partition member=m3 span=1s\n"
+        .to_owned();
+    // All puts go to m1, because the leader would keep its log for a client of m3.
+    let put =
+        |number: u64| format!("{}ms ask client={} member=m1 patience=1s Put=0a016b120176\n", 8 * number, number % 4);
+    text.extend((125..750).map(put));
+    let path = file("repeated-snapshots", &text);
+    let run_seed = |seed: u64, more: &[&str]| {
+        run(&[&["--scheduler=queue", "--seed", &seed.to_string(), "--schedule", path.to_str().unwrap()], more].concat())
+    };
+    let is_reported =
+        |seed: &u64| run_seed(*seed, &["--mutant", "R290"]).1.contains("needs another snapshot after 4 in a row");
+    let seed = (0..40).find(is_reported).expect("some seed repeats its snapshots");
+    let (code, output) = run_seed(seed, &[]);
+    assert_eq!(code, Some(0), "{output}");
+    fs::remove_file(path).unwrap();
+}
