@@ -1,9 +1,10 @@
-# Runs a search of the simulator as a Kubernetes Indexed Job. Each pod runs one shard, for about four hours at most.
+# Runs a search of the simulator as a Kubernetes Indexed Job. Each pod runs one shard of the migrations from etcd
+# and one of the default search, for about four hours at most.
 #   kubectl create configmap quorate-simulation --from-literal=repository=URL --from-literal=commit=REF \
 #     --from-literal=seeds=0..20000
 #   kubectl create -f ci/sim/job.yaml
 # The results go to a PersistentVolumeClaim with the name quorate-simulation and the mode ReadWriteMany, which must exist.
-# The pod that finishes last merges all shards, so the end of its log has the verdict of the whole search.
+# The pod that finishes last merges all shards, so the end of its log has the verdicts of both searches.
 # A failed shard is not retried, because the same seed fails on every machine. A pod starts its shard again if it was
 # evicted, or could not fetch or build the code.
 apiVersion: batch/v1
@@ -54,10 +55,13 @@ spec:
               mkdir -p "/results/$JOB/finished"
               cd "/results/$JOB"
               shard=$JOB_COMPLETION_INDEX status=0
-              quorate-sim search --seeds "$seeds" --minutes 240 --shard "$shard/$SHARDS" --out "shard-$shard" || status=$?
+              search() { quorate-sim search --seeds "$seeds" --shard "$shard/$SHARDS" "$@" || status=$?; }
+              search migration --minutes 20 --out "migrations-$shard"
+              search --minutes 220 --out "shard-$shard"
               touch "finished/$shard"
               if [ "$(ls finished | wc -l)" = "$SHARDS" ]; then
-                quorate-sim search --merge shard-* --out "merged-by-$shard"
+                quorate-sim search --merge migrations-* --out "merged-migrations-by-$shard" || status=$?
+                quorate-sim search --merge shard-* --out "merged-by-$shard" || status=$?
               fi
               exit "$status"
           resources:
