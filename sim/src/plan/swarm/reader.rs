@@ -212,7 +212,8 @@ impl<'a> Reader<'a> {
         self.file.faults.iter().flat_map(|(_, line)| line.example())
     }
 
-    /// Returns whether each part that the file mentions is on, and the name of a setting that says so.
+    /// Returns the parts that the file's settings switch on or off. Each value has the part's state, and the name of the
+    /// deciding setting for error messages.
     fn switches(&self) -> Result<BTreeMap<Part, (bool, &'static str)>, String> {
         let mut switches = BTreeMap::new();
         for (setting, part) in SETTINGS.iter().filter_map(|setting| Some((setting, setting.part?))) {
@@ -221,7 +222,7 @@ impl<'a> Reader<'a> {
                 Kind::Switch => (value == "on").then_some(true),
                 _ => setting.parse(value).map(|_| true),
             })?;
-            // With `admins=0` and `machines=5`, for example, the run has spare machines that nobody uses.
+            // A part is on if any of its settings is. For example, `admins=0` with `machines=5` gives unused spare machines.
             if let Some(is_on) = is_on.filter(|is_on| *is_on || !switches.contains_key(&part)) {
                 switches.insert(part, (is_on, setting.name));
             }
