@@ -175,11 +175,21 @@ async fn a_member_is_not_forced_while_the_others_have_a_quorum() {
     assert!(nodes[0].log().contains("stop them first"), "{}", nodes[0].log());
     assert_eq!((members(&nodes[1]).await.len(), count(&nodes[1]).await), (3, 2));
 
-    // A copy at another address does not disturb them.
+    // A copy at another address never contacts them, not even without the flag and with the old --initial-cluster.
     nodes[0].moves();
-    nodes[0].start();
-    nodes[0].wait_ready(2);
-    assert_eq!((members(&nodes[0]).await.len(), members(&nodes[1]).await.len()), (1, 3));
+    for starts in [2, 3] {
+        nodes[0].start();
+        nodes[0].wait_ready(starts);
+        put(&nodes[0], "k3").await;
+        assert_eq!((members(&nodes[0]).await.len(), members(&nodes[1]).await.len()), (1, 3));
+        nodes[0].terminate();
+        let flags = nodes[0].flags().into_iter().filter(|flag| flag != "--force-new-cluster").collect();
+        nodes[0].replace_flags(flags);
+    }
+    let log = nodes[0].log();
+    let (_, since_forced) = log.split_once("forcing a new cluster with this member").unwrap();
+    assert!(!since_forced.contains("stream to a peer"), "{since_forced}");
+    assert_eq!(count(&nodes[1]).await, 2);
 }
 
 /// A client ends its watch for good when it is told that there is no leader, so a member that starts must not say that.

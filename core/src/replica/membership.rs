@@ -184,6 +184,11 @@ impl Replica {
         }
     }
 
+    /// Returns the other members that were removed, and are no longer in any Raft configuration.
+    pub fn removed_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.membership.records.removed().filter(|id| *id != self.member && self.is_gone(*id))
+    }
+
     /// Reports the removed members that are no longer in any Raft configuration, so that the driver stops sending to
     /// them.
     fn note_removed_members(&mut self, out: &mut Vec<Output>) {

@@ -62,7 +62,7 @@ mod restorable;
 #[cfg(test)]
 mod tests;
 
-use alone::{check_has_data, check_may_be_new, go_on_alone, has_others};
+use alone::{check_has_data, check_may_be_new, expelled, go_on_alone, has_others};
 pub use conflict::{Conflict, Inventory, Stamp};
 use conflict::{check_owner, last_index};
 pub use log::{BootOptions, BootResult, OpenedLog, create_log_of, create_restored_log, discard_log, open_log};
@@ -156,6 +156,11 @@ pub struct Started<D, B: Backends> {
     pub replica: Replica,
     /// What happened to the log on the disk.
     pub result: BootResult,
+    /// The former members, which it must never dial, although its flags or the entries that it replays may name them.
+    ///
+    /// If this member is a forced copy, they may still run as the original cluster. A hello would give them the copy's
+    /// address. They would dial it, be told that they were removed, and exit.
+    pub removed_peers: Vec<NodeId>,
 }
 
 /// A step that [`start`] reports for logging.
@@ -371,6 +376,7 @@ fn recover<S: Storage>(
     let applier = applier.answering_only(config.boot_id);
     let view = &applier.published().view;
     let (leases, members) = (applier.leases(), applier.members());
+    let mut removed_peers = expelled(&recovered, applied);
     let log = StoredLog { prefix, recovered };
     let replica = Replica::new(config, log, applied, &leases, members, options.now).with_state(
         view.revision(),
@@ -379,7 +385,8 @@ fn recover<S: Storage>(
     );
     let replica = if is_state_lost { replica.without_state() } else { replica };
     let replica = if options.begins_with_majority { replica.beginning_with_majority() } else { replica };
-    Ok(Started { wal, applier, replica, result })
+    removed_peers.extend(replica.removed_peers());
+    Ok(Started { wal, applier, replica, result, removed_peers })
 }
 
 /// The error for entries that are `missing` between `log` and an applied state that ends at `applied`.

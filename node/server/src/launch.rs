@@ -309,10 +309,9 @@ fn dial_peers(
     if stage == Stage::Following {
         directory.dial_only_quorate();
     }
+    started.removed_peers.iter().for_each(|id| directory.remove(*id));
     others.iter().for_each(|(id, urls)| directory.connect(*id, urls));
-    if !config.forces_new_cluster {
-        directory.update(&started.applier.members()); // Otherwise the others are about to be removed.
-    }
+    directory.update(&started.applier.members());
     (directory, opened_streams)
 }
 

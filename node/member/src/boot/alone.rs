@@ -133,6 +133,16 @@ pub(super) fn go_on_alone<D: Disk>(
     Ok(others.into_iter().collect())
 }
 
+/// Returns the members that forced starts have removed in the entries of `log` after `applied`.
+pub(super) fn expelled(log: &Recovered, applied: LogIndex) -> Vec<NodeId> {
+    let unapplied = log.entries.iter().filter(|entry| entry.index > applied);
+    let removal = |(provenance, change)| match change {
+        MemberChange::Remove { id, .. } if is_forced(provenance) => Some(id),
+        _ => None,
+    };
+    unapplied.filter_map(|entry| member_change(&entry.payload)).filter_map(removal).collect()
+}
+
 fn is_forced(provenance: Provenance) -> bool {
     let Provenance::Quorate(origin) = provenance else { return false };
     crate::archive::forced_boot(origin.boot_id) == origin.boot_id

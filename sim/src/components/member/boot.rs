@@ -288,12 +288,12 @@ impl Case {
             && events.iter().any(|it| matches!(it, StartEvent::Forced(_))) == is_forced;
         require!(is_reported, "the start reports {events:?}");
 
-        let Started { wal, applier, replica, .. } = started;
+        let Started { wal, applier, replica, removed_peers, .. } = started;
         let mut disk = wal.into_disk();
         disk.power_cut(rng);
         let log = wal::read(&mut disk)?;
         match decision {
-            _ if is_forced => self.check_forced(&log)?,
+            _ if is_forced => self.check_forced(&log, &removed_peers)?,
             Decision::Continues | Decision::KeepsOnlyLog => {
                 same!("the log", &log, &self.log);
             }
@@ -307,8 +307,9 @@ impl Case {
         check_answers(&log, &replica, &applier, rng)
     }
 
-    /// A forced member must keep its entries, and add those that leave it alone in a new term.
-    fn check_forced(&self, log: &Recovered) -> Outcome {
+    /// A forced member must keep its entries, and add those that leave it alone in a new term. It must not dial
+    /// the former members.
+    fn check_forced(&self, log: &Recovered, removed_peers: &[NodeId]) -> Outcome {
         let alone = Configuration { voters: [(OWN, log.identity.incarnation)].into(), ..Configuration::default() };
         same!("the forced configuration", configs_since(log, last_index(log)), [&alone]);
         same!("the forced recovery state", log.identity.recovery_state, Normal);
@@ -320,6 +321,9 @@ impl Case {
         let members = self.final_members(log);
         let is_alone = members.iter().map(|it| (it.id, &it.peer_urls)).eq([(OWN, &self.configured().peer_urls)]);
         require!(is_alone || self.final_members(&self.log).is_removed(OWN), "the forced members are {members:?}");
+        let former = self.final_members(&self.log);
+        let dialled = former.iter().map(|it| it.id).find(|id| *id != OWN && !removed_peers.contains(id));
+        same!("a former member that the forced one may dial", dialled, None::<NodeId>);
         Ok(())
     }
 }

@@ -22,8 +22,11 @@ pub(super) struct Peers {
 
 impl Peers {
     /// Returns the peers of a process that starts with `raft`, and whose applied state lists `members`.
-    pub(super) fn new(raft: &Raft, members: &Members, configured: Vec<NodeId>) -> Self {
-        let roster = Roster::new(raft.identity().member);
+    pub(super) fn new(raft: &Raft, members: &Members, configured: Vec<NodeId>, removed: &[NodeId]) -> Self {
+        let mut roster = Roster::new(raft.identity().member);
+        for id in removed {
+            roster.remove(*id);
+        }
         let mut peers =
             Self { roster, new: configured.clone(), configured, incarnation: inquiry::own_incarnation(raft) };
         peers.record(members);

@@ -184,7 +184,8 @@ impl Process {
                 load_error = Some(reason);
             }
         };
-        let Started { wal, mut applier, mut replica, result } = boot::start(&mut storage, options, observe_start)?;
+        let Started { wal, mut applier, mut replica, result, removed_peers } =
+            boot::start(&mut storage, options, observe_start)?;
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {
@@ -198,7 +199,7 @@ impl Process {
             wall_clock: WallClock::default(),
         };
         applier.resize(&sizes);
-        let peers = Peers::new(replica.raft(), &applier.members(), start.voters.clone());
+        let peers = Peers::new(replica.raft(), &applier.members(), start.voters.clone(), &removed_peers);
         let status = MemberStatus {
             raft: replica.status().clone(),
             applied: applier.applied(),
