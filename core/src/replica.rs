@@ -333,7 +333,7 @@ impl Replica {
                 self.consensus(raft::Input::Wake, out);
             }
             io::Input::Applied { applied, durable } => self.applied(applied, durable, out),
-            io::Input::Restored { index, leases, hash, revision, alarms, members, level } => {
+            io::Input::Restored { index, leases, hash, revision, alarms, members, level, .. } => {
                 self.space.snapshot_installed();
                 self.revision = revision;
                 self.level.applied(level);

@@ -201,6 +201,8 @@ pub struct View {
     index: index::Index,
     leases: lease::Leases,
     alarms: Arc<BTreeSet<Alarm>>,
+    /// The active alarms that a member's quota has raised.
+    quota_alarms: Arc<BTreeSet<Alarm>>,
     downgrade: Option<Arc<str>>,
     auth: Arc<Auth>,
     members: Arc<Members>,
@@ -278,6 +280,7 @@ impl Store {
             leases: lease::Leases::default(),
             members: Arc::default(),
             alarms: Arc::default(),
+            quota_alarms: Arc::default(),
             downgrade: None,
             auth: Arc::default(),
             term: Term(0),
@@ -356,6 +359,12 @@ impl Store {
     #[must_use]
     pub fn view(&self) -> View {
         self.view.clone()
+    }
+
+    /// Returns [`View::alarmed_bytes`] of the member that owns this store.
+    #[must_use]
+    pub fn alarmed_bytes(&self) -> Option<u64> {
+        self.view.alarmed_bytes(self.member?)
     }
 
     /// Returns the index and term of the last applied entry. Both are 0 in an empty store.

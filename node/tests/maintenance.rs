@@ -9,7 +9,7 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::process::{Node, cluster, http_get};
+use crate::process::{Node, cluster, http_get, wait_for};
 
 /// A running cluster, each member with these flags.
 fn started(folder: &tempfile::TempDir, size: usize, flags: &[(&str, &str)]) -> Vec<Node> {
@@ -111,8 +111,7 @@ async fn a_full_store_refuses_writes_until_the_alarm_is_disarmed() {
     let mut kv = nodes[0].kv().await;
     kv.delete_range(pb::DeleteRangeRequest { key: "b".into(), ..Default::default() }).await.unwrap();
     kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
-    assert_eq!(refusal(kv.put(put("b", 1)).await), no_space, "space alone does not end the alarm");
-    assert_eq!(act(&nodes[0], AlarmAction::Deactivate, full, pb::AlarmType::Nospace).await, [full]);
+    wait_for("the alarm ends by itself", &nodes[1], async || alarms(&nodes[0]).await.is_empty()).await;
     kv.put(put("b", 1)).await.unwrap();
     assert_eq!(alarms(&nodes[2]).await, []);
     assert!(http_get(nodes[2].client_port, "/health").contains(r#"{"health":"true","reason":""}"#));
@@ -221,7 +220,7 @@ async fn defragmentation_frees_space_while_the_member_serves() {
     assert!((2_400_000..6_000_000).contains(&status.db_size), "{status:?}");
     let is_small =
         async || (2_400_000..6_000_000).contains(&crate::compression::metric(&node, "quorate_disk_table_bytes"));
-    crate::process::wait_for("the tables shrink", &node, is_small).await;
+    wait_for("the tables shrink", &node, is_small).await;
     writes.await.unwrap();
     let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
     assert_eq!(node.kv().await.range(all).await.unwrap().into_inner().count, 6);

@@ -119,6 +119,8 @@ pub enum Input {
         revision: Revision,
         /// The alarms that are active in the snapshot.
         alarms: Vec<Alarm>,
+        /// [`Applied::alarmed_bytes`] in the snapshot.
+        alarmed_bytes: Option<u64>,
         /// The member records in the snapshot.
         members: Arc<Members>,
         /// The cluster's feature level in the snapshot.

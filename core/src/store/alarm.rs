@@ -10,8 +10,11 @@
 //!   (see `replica::exclusion`). That member stops serving and is rebuilt, while the other members continue. Clients
 //!   see this alarm as CORRUPT, unless the member has asked for it in order to make room.
 //!
-//! No alarm blocks reads, or changes to alarms, members, and v3 users and roles. NOSPACE and CORRUPT stay active until
-//! an operator clears them. (etcd: Alarm, applierV3Capped, applierV3Corrupt)
+//! No alarm blocks reads, or changes to alarms, members, and v3 users and roles. CORRUPT stays active until an operator
+//! clears it, and so does a NOSPACE alarm that an operator has raised. (etcd: Alarm, applierV3Capped, applierV3Corrupt)
+//!
+//! A member clears the NOSPACE alarm that its quota has raised once there is room again. The value of an alarm's row marks
+//! those alarms. The mark is not part of the state hash, because release 0.4.0 neither writes nor reads it.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -19,12 +22,13 @@ use alloc::vec::Vec;
 use super::apply::Builder;
 use super::hash::Effect;
 use super::{View, rows};
+use crate::auth::Author;
 use crate::command::Command;
 use crate::error::Error;
 use crate::format::codec;
 use crate::operation::Operation;
 use crate::request::{Alarm, AlarmKind, RequestOp, TxnRequest};
-use crate::{Incarnation, NodeId};
+use crate::{Blob, Incarnation, NodeId};
 
 impl View {
     /// Returns the active alarms, ordered by kind and then by member.
@@ -42,6 +46,19 @@ impl View {
     #[must_use]
     pub fn excludes(&self, (member, incarnation): (NodeId, Incarnation)) -> bool {
         self.alarms.contains(&Alarm::excluding(member, incarnation))
+    }
+
+    /// Returns [`View::v3_quota_bytes`] while the quota of `member` is the cause of that member's NOSPACE alarm.
+    #[must_use]
+    pub fn alarmed_bytes(&self, member: NodeId) -> Option<u64> {
+        self.quota_alarms.contains(&Alarm { kind: AlarmKind::NoSpace, member }).then(|| self.v3_quota_bytes())
+    }
+
+    /// Returns the size that counts towards the quota of a v3 write. With authentication, it omits the v2 data, because v2
+    /// clients have no v3 permissions.
+    #[must_use]
+    pub fn v3_quota_bytes(&self) -> u64 {
+        self.logical_bytes().saturating_sub(if self.auth().is_enabled() { self.v2().bytes() } else { 0 })
     }
 
     /// Returns an error if an active alarm blocks `operation`. The module documentation lists the rules.
@@ -97,10 +114,32 @@ fn may_put(txn: &TxnRequest) -> bool {
     })
 }
 
+/// Returns the value of an alarm's row.
+pub(super) fn row_value(is_of_quota: bool) -> Blob {
+    if is_of_quota { codec::encode(&true) } else { codec::encode(&()) }
+}
+
 impl Builder<'_> {
+    /// Records the cause of the alarm that `operation` is about to raise, if any. An operator takes over an active alarm by
+    /// raising it again.
+    pub(super) fn note_alarm_cause(&mut self, operation: &Operation, author: &Author) {
+        let Operation::V3(Command::RaiseAlarm(alarm @ Alarm { kind: AlarmKind::NoSpace, .. })) = operation else {
+            return;
+        };
+        let View { alarms, quota_alarms, .. } = &mut self.store.view;
+        if *author != Author::Member {
+            if Arc::make_mut(quota_alarms).remove(alarm) {
+                self.writes.push(rows::write(rows::alarm(*alarm), row_value(false)));
+            }
+        } else if !alarms.contains(alarm) {
+            Arc::make_mut(quota_alarms).insert(*alarm);
+        }
+    }
+
     pub(super) fn raise_alarm(&mut self, alarm: Alarm) -> Vec<Alarm> {
         if Arc::make_mut(&mut self.store.view.alarms).insert(alarm) {
-            self.writes.push(rows::write(rows::alarm(alarm), codec::encode(&())));
+            let is_of_quota = self.store.view.quota_alarms.contains(&alarm);
+            self.writes.push(rows::write(rows::alarm(alarm), row_value(is_of_quota)));
             self.hasher.effect(Effect::AlarmRaised).encoded(&alarm);
             self.alarms_changed = true;
         }
@@ -114,6 +153,7 @@ impl Builder<'_> {
         if !Arc::make_mut(&mut self.store.view.alarms).remove(&alarm) {
             return Vec::new();
         }
+        Arc::make_mut(&mut self.store.view.quota_alarms).remove(&alarm);
         self.writes.push(rows::remove(rows::alarm(alarm)));
         self.hasher.effect(Effect::AlarmCleared).encoded(&alarm);
         self.alarms_changed = true;

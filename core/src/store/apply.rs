@@ -124,6 +124,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         leases,
         leases_expired,
         alarms: alarms_changed.then(|| store.view.alarms().collect()),
+        alarmed_bytes: store.alarmed_bytes(),
         members: members_changed.then(|| store.members()),
         level: store.view.feature_level,
     };

@@ -54,6 +54,8 @@ pub struct Applied {
     pub leases_expired: u64,
     /// All active alarms, if the batch raised or cleared an alarm.
     pub alarms: Option<Vec<Alarm>>,
+    /// [`View::alarmed_bytes`](super::View::alarmed_bytes) of this member after the batch.
+    pub alarmed_bytes: Option<u64>,
     /// The membership after the batch, if the batch changed it.
     pub members: Option<Arc<Members>>,
     /// The cluster's feature level after the batch.

@@ -85,9 +85,12 @@ fn load_rows(
     store.update_logical_bytes();
     auth(&mut store, rows)?;
     members(&mut store, rows)?;
-    each(rows, Kind::Alarms, |key, _| {
+    each(rows, Kind::Alarms, |key, row| {
         let alarm = rows::parse_alarm(key).ok_or(Damage::RowKey("an alarm"))?;
         Arc::make_mut(&mut store.view.alarms).insert(alarm);
+        if row == super::alarm::row_value(true) {
+            Arc::make_mut(&mut store.view.quota_alarms).insert(alarm);
+        }
         Ok(())
     })?;
     if let Some(row) = rows.get(&rows::downgrade()) {

@@ -58,6 +58,7 @@ impl Builder<'_> {
             Operation::V3(command) if provenance.is_in_etcd() => self.etcd_command(provenance, command, author, index),
             operation => {
                 self.store.view.authorize(author, &operation.need())?;
+                self.note_alarm_cause(&operation, author);
                 self.execute(operation, index)
             }
         }

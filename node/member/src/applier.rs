@@ -667,6 +667,7 @@ impl<B: Backends> Applier<B> {
             hash: self.published.view.state_hash(),
             revision,
             alarms: self.published.view.alarms().collect(),
+            alarmed_bytes: self.store.alarmed_bytes(),
             members: self.store.members(),
             level: self.store.feature_level(),
         });

@@ -12,9 +12,11 @@ use bytes::Bytes;
 use quorate_core::format::codec;
 use quorate_core::replica::io::{Input, Output, Request};
 use quorate_core::replica::{PeerMessage, Replica};
+use quorate_core::store::View;
 use quorate_core::{Instant, NodeId, RequestId};
 
 use crate::lifecycle::{Gate, Lifecycle, START_READ};
+use crate::quota_alarm::{self, QuotaAlarm};
 
 /// A message for a peer. It may be lost; on one link and lane, frames should mostly keep their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,13 +39,15 @@ pub struct Driver {
     /// The number of read index requests that the start has made.
     start_reads: u64,
     bundles: bundles::Bundles,
+    /// `None` unless [`Driver::with_quota`] was called.
+    quota_alarm: Option<QuotaAlarm>,
 }
 
 quorate_core::at_rest! {
     Driver {
         temporary: outputs, requests;
         parts: replica, lifecycle, bundles;
-        lasting: start_reads;
+        lasting: start_reads, quota_alarm;
     }
 }
 
@@ -58,7 +62,15 @@ impl Driver {
             requests: Vec::new(),
             start_reads: 0,
             bundles: bundles::Bundles::default(),
+            quota_alarm: None,
         }
+    }
+
+    /// Makes the member clear the NOSPACE alarm that its quota has raised, once there is room. `view` is the state with which
+    /// it starts.
+    #[must_use]
+    pub fn with_quota(self, quota_bytes: Option<u64>, view: &View) -> Self {
+        Self { quota_alarm: Some(QuotaAlarm::new(&self.replica, quota_bytes, view)), ..self }
     }
 
     /// [`quorate_core::raft::Raft::reseed`]
@@ -80,7 +92,8 @@ impl Driver {
     /// The latest time at which the next turn must run.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.replica.deadline().min(self.lifecycle.deadline()).min(self.bundles.deadline())
+        let alarm = self.quota_alarm.as_ref().map_or(Instant::FAR, QuotaAlarm::deadline);
+        self.replica.deadline().min(self.lifecycle.deadline()).min(self.bundles.deadline()).min(alarm)
     }
 
     /// Returns the rules for admitting clients, as of the last turn.
@@ -116,7 +129,10 @@ impl Driver {
                 // The replica must get the request first, which may have arrived in this turn.
                 io::Event::Input(input @ Input::Abandoned(_)) => abandoned.push(input),
                 io::Event::Request(id, request) => self.requests.push((id, request)),
-                io::Event::Input(input) => self.replica.handle(now, input, &mut self.outputs),
+                io::Event::Input(input) => {
+                    self.quota_alarm.iter_mut().for_each(|alarm| alarm.observe(&input));
+                    self.replica.handle(now, input, &mut self.outputs);
+                }
                 // A stored value shares the memory of its entry, so the entry must not keep a whole frame alive.
                 io::Event::Frame(from, bytes) => match codec::decode_copying::<PeerMessage>(&bytes) {
                     Ok(message) => {
@@ -130,6 +146,7 @@ impl Driver {
             self.requests.push((RequestId(START_READ.0 + self.start_reads), Request::ReadIndex));
             self.start_reads += 1;
         }
+        self.requests.extend(self.quota_alarm.as_mut().and_then(|alarm| alarm.next_request(now)));
         if !self.requests.is_empty() {
             let requests = std::mem::take(&mut self.requests);
             self.replica.handle(now, Input::Requests(requests), &mut self.outputs);
@@ -162,6 +179,9 @@ impl Driver {
         let first = effects.frames.len();
         for output in self.outputs.drain(..) {
             match output {
+                Output::Respond { id, result } if id >= quota_alarm::FIRST_REQUEST => {
+                    self.quota_alarm.iter_mut().for_each(|alarm| alarm.answered(now, result.is_ok()));
+                }
                 Output::Respond { id, result } if id >= START_READ => {
                     self.lifecycle.read_answered(now, result.map(drop), &self.replica);
                 }

@@ -44,6 +44,8 @@ pub mod peer;
 pub mod proxy;
 #[cfg(not(feature = "mutants"))]
 pub mod quorum_info;
+#[cfg(not(feature = "mutants"))]
+mod quota_alarm;
 pub mod rpc;
 #[cfg(not(feature = "mutants"))]
 pub mod scrub;

@@ -160,8 +160,7 @@ impl ServerState<'_> {
     /// Whether a v3 write of `cost` bytes would exceed the quota. The check uses the logical size, because it is the same
     /// on every member and shrinks immediately when history is compacted.
     pub(crate) fn is_beyond_quota(&self, cost: u64) -> bool {
-        let exempt = if self.protects_v3_space() { self.view.v2().bytes() } else { 0 };
-        self.exceeds_quota(self.view.logical_bytes().saturating_sub(exempt), cost)
+        self.exceeds_quota(self.view.v3_quota_bytes(), cost)
     }
 
     /// Whether a v2 write of `cost` bytes would exceed the quota.

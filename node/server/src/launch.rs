@@ -201,7 +201,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         applier = applier.archiving(archiver.backlog.clone());
     }
     let migration = Arc::new(Migration::new(id, config.migration, stage));
-    let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
+    let parts =
+        Parts { replica, wal, applier, peers: directory.network(), observer, epoch, quota_bytes: config.quota_bytes };
     let member = Member::start(parts, following, Box::new(sizing::for_applier(sizing)));
     let archive_orders = archiver.as_ref().map(|archiver| archiver.orders.clone());
     let archiving = archiver.map(|archiver| archiver.start(id, [cluster, flagged_cluster], member.clone(), &metrics));

@@ -18,6 +18,7 @@ use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Class, Oracle, Oracles, Verdict};
 use crate::plan::swarm::{Setup, Stream, named_stream};
 
+mod alarms;
 pub(super) mod backup;
 mod cluster;
 mod damage;
@@ -59,6 +60,8 @@ pub(super) const TRIALS: &[Test<Disaster>] = tests! {
     "tenants" => OnCluster { one_in: 2, run: tenants::run },
     /// A leftover `--force-new-cluster` removes no member and loses no write, and a second recovery is still possible.
     "leftover" => OnCluster { one_in: 12, run: rebuild::with_leftover_flag },
+    /// The NOSPACE alarm of a quota ends once the store is well below that quota. An operator's alarm stays.
+    "alarms" => OnCluster { one_in: 6, run: alarms::run },
 };
 
 /// Runs the trials that the seed chooses, at the end of a run.

@@ -1,5 +1,5 @@
 //! `space`: a member raises the NOSPACE alarm only if a request exceeds the quota. A false alarm is serious, because it
-//! blocks all puts in the cluster until an operator clears it.
+//! blocks all puts in the cluster.
 //!
 //! The member must decide on a state that is not older than the request. Each alarm that it proposes therefore needs
 //! its own request that arrived at that member. Between the arrival and the alarm, some state must have had no space

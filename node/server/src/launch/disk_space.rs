@@ -122,7 +122,7 @@ fn log_changes(before: SpaceStatus, now: SpaceStatus, directory: &Path) {
     }
 }
 
-/// Logs the cause of each NOSPACE alarm. It never returns.
+/// Logs the cause and the end of each NOSPACE alarm. It never returns.
 pub(super) async fn explain_alarms(server: Arc<Server>) {
     server.member.reached(Phase::Serving).await;
     let mut was_alarmed = false;
@@ -130,6 +130,8 @@ pub(super) async fn explain_alarms(server: Arc<Server>) {
         let is_alarmed = server.member.published().view.is_alarmed(AlarmKind::NoSpace);
         if is_alarmed && !was_alarmed {
             log_usage(&server).await;
+        } else if was_alarmed && !is_alarmed {
+            info!("the NOSPACE alarm has ended");
         }
         was_alarmed = is_alarmed;
         tokio::time::sleep(CHECK_INTERVAL).await;

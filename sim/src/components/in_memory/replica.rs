@@ -129,7 +129,8 @@ impl Process {
         assert_eq!(self.store.applied().0, index, "the index of a restored snapshot");
         let (view, leases, members) = (self.store.view(), self.store.leases(), self.store.members());
         let (hash, revision, alarms) = (view.state_hash(), view.revision(), view.alarms().collect());
-        Input::Restored { index, leases, hash, revision, alarms, members, level: view.feature_level() }
+        let (alarmed_bytes, level) = (self.store.alarmed_bytes(), view.feature_level());
+        Input::Restored { index, leases, hash, revision, alarms, alarmed_bytes, members, level }
     }
 }
 

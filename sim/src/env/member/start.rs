@@ -208,7 +208,7 @@ impl Process {
         };
         Ok(Self {
             broken_rule: observe(&mut replica, &applier.leases()),
-            driver: Driver::new(replica),
+            driver: Driver::new(replica).with_quota(policies.quota_bytes, &applier.published().view),
             boot_id,
             sizer,
             following,

@@ -80,7 +80,8 @@ pub(in crate::modes) struct TrialCluster {
     pub(super) forces_new_cluster: bool,
     /// The highest feature level of the build that members start with.
     pub(super) level: FeatureLevel,
-    policies: Policies,
+    /// The settings with which members start.
+    pub(super) policies: Policies,
     rng: Rng,
     /// The number of calls so far.
     calls: u64,

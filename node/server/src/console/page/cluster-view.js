@@ -17,7 +17,7 @@ import { ROLES, badge, button, card, empty, notice } from './widgets.js';
 const ALARM_ADVICE = {
   NOSPACE:
     'The store has reached its quota and refuses puts. The largest prefixes are listed below. ' +
-    'Compact the history, then run "quoratectl alarm disarm".',
+    'Delete the keys that you do not need, then run "quoratectl reclaim".',
   CORRUPT: 'The state of a member is damaged or has diverged. The findings below have advice.',
 };
 
