@@ -13,6 +13,9 @@ use crate::tree::common;
 
 /// The lowest feature level at which all members enforce the rules.
 pub const LEVEL: FeatureLevel = FeatureLevel(9);
+/// A group's history and live keys together may use this many times its limit. Kubernetes updates an object in order to delete
+/// it, and the old revisions count until they are compacted, so a full prefix needs room for about one more copy of every key.
+pub const HISTORY_FACTOR: u64 = 2;
 /// The maximum number of rules. Members apply it to each command, so changing it needs a feature level.
 pub const RULES_MAX: usize = 1_000;
 /// The maximum length of a rule's prefix.
@@ -43,7 +46,7 @@ pub enum Group<'a> {
 pub struct Rule {
     /// The keys that the rule limits.
     pub scope: Scope,
-    /// The logical size up to which a group takes new keys.
+    /// The logical size of its live keys up to which a group takes new ones.
     pub limit_bytes: u64,
 }
 

@@ -10,8 +10,8 @@
 //!
 //! Each subtree stores the total weight of its entries, so counting a range does not visit the entries. It also stores
 //! the last revision at which any of its weights changed, so a count at a past revision visits only the subtrees that
-//! have changed since. It sums [`Item::stored_bytes`] in the same way. Finally, it stores the earliest [`Item::due`]
-//! of its items, so compaction finds the items that it must change without visiting the others.
+//! have changed since. It sums [`Item::stored_bytes`] and [`Item::live_bytes`] in the same way. Finally, it stores the
+//! earliest [`Item::due`] of its items, so compaction finds the items that it must change without visiting the others.
 
 mod finder;
 mod items;
@@ -54,6 +54,11 @@ pub(crate) trait Item: Clone {
 
     /// The item's contribution to [`Summary::stored_bytes`], if its key has `key_len` bytes.
     fn stored_bytes(&self, _key_len: usize) -> u64 {
+        0
+    }
+
+    /// The item's contribution to [`Summary::live_bytes`], if its key has `key_len` bytes.
+    fn live_bytes(&self, _key_len: usize) -> u64 {
         0
     }
 
@@ -477,6 +482,7 @@ impl<L: Items> Node<L> {
                 let (stored, found) = (child.summary, child.node.summary());
                 assert_eq!(stored.weight, found.weight, "a subtree's weight is that of its entries");
                 assert_eq!(stored.stored_bytes, found.stored_bytes, "a subtree's size is that of its entries");
+                assert_eq!(stored.live_bytes, found.live_bytes, "a subtree's live size is that of its entries");
                 assert!(stored.since >= found.since, "a weight has changed after {}", stored.since);
                 assert_eq!(stored.oldest, found.oldest, "a subtree knows its oldest item");
                 assert_eq!(stored.due, found.due, "a subtree is due when its first entry is");
@@ -500,6 +506,7 @@ impl<L: Items> Child<L> {
         } else {
             self.summary.weight -= before.weight;
             self.summary.stored_bytes -= before.stored_bytes;
+            self.summary.live_bytes -= before.live_bytes;
             self.summary = self.summary.and(after);
         }
     }

@@ -30,14 +30,16 @@ fn apply(store: &mut Store, rows: &mut MemRows, command: Command) {
     rows.write(&batch.writes);
 }
 
-/// Returns the size of each group in `scope`, as the command `usage` counts it.
-fn scan(view: &View, scope: &Scope) -> BTreeMap<(Vec<u8>, bool), u64> {
-    let mut sizes = BTreeMap::new();
+/// Returns the live and the total size of each group in `scope`, as the command `usage` counts them.
+fn scan(view: &View, scope: &Scope) -> BTreeMap<(Vec<u8>, bool), (u64, u64)> {
+    let mut sizes = BTreeMap::<_, (u64, u64)>::new();
     Sizes::of(view).each_key(&KeyRange::From(Blob::EMPTY), &mut |key, usage| {
         if key.starts_with(&scope.prefix) {
             let group = scope.group_of(key);
             let name = (group.name().to_vec(), matches!(group, Group::Key(_)));
-            *sizes.entry(name).or_default() += usage.live_bytes + usage.history_bytes;
+            let (live, total) = sizes.entry(name).or_default();
+            *live += usage.live_bytes;
+            *total += usage.live_bytes + usage.history_bytes;
         }
     });
     sizes
@@ -46,15 +48,18 @@ fn scan(view: &View, scope: &Scope) -> BTreeMap<(Vec<u8>, bool), u64> {
 fn compare(view: &View, rng: &mut Rng) {
     let scope = Scope { prefix: name(rng, 3)[1..].to_vec(), each: rng.chance(3, 4) };
     let expected = scan(view, &scope);
-    for ((name, is_key), bytes) in &expected {
+    for ((name, is_key), (live_bytes, bytes)) in &expected {
         let group = if *is_key { Group::Key(name) } else { Group::Prefix(name) };
         let size = view.size_of(group);
-        assert!(!view.is_well_within(group, size.bytes - 1) && view.is_well_within(group, size.bytes / 3 * 4 + 4));
+        let used = size.live_bytes.max(size.bytes.div_ceil(2));
+        assert!(!view.is_well_within(group, used - 1) && view.is_well_within(group, used / 3 * 4 + 4));
+        assert_eq!(size.live_bytes, *live_bytes, "{name:?}");
         assert!(size.bytes == *bytes || size.is_shrinking && size.bytes > *bytes, "{name:?}: {size:?}, not {bytes}");
         assert!(view.is_compacting() || !size.is_shrinking);
     }
     if !view.is_compacting() {
-        assert_eq!(view.largest_group(&scope).1, expected.into_values().max().unwrap_or(0), "{scope:?}");
+        let used = expected.into_values().map(|(live, total)| live.max(total.div_ceil(2)));
+        assert_eq!(view.largest_group(&scope).1, used.max().unwrap_or(0), "{scope:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 use bytesize::ByteSize;
 use quorate_api::etcdserverpb::StatusRequest;
 use quorate_api::quorate::quota::v1::{ListQuotasRequest, Quota, RemoveQuotaRequest, SetQuotaRequest};
-use quorate_member::service::overrun::UPDATE_FACTOR;
+use quorate_core::quota::HISTORY_FACTOR;
 use tonic::{Code, Status};
 
 use crate::client::Client;
@@ -28,9 +28,9 @@ pub(super) async fn set(context: &Context) -> Result<()> {
     let client = context.client()?.silent();
     let request = SetQuotaRequest { prefix: prefix.clone().into(), each, limit_bytes };
     client.set_quota(request).await.map_err(|status| explain(context, status))?;
-    let (limit, ceiling) = (format_size(limit_bytes), limit_bytes.saturating_mul(UPDATE_FACTOR));
+    let (limit, ceiling) = (format_size(limit_bytes), limit_bytes.saturating_mul(HISTORY_FACTOR));
     let keys = describe(prefix, each);
-    let text = format!("Quota set for {keys}: new keys up to {limit}, and updates up to {}.", format_size(ceiling));
+    let text = format!("Quota set for {keys}: {limit} of live keys, and {} with history.", format_size(ceiling));
     context.printer.show(&Done(text))?;
     if let Some(used) = used_bytes(&client, prefix, each).await.filter(|used| *used >= limit_bytes) {
         eprintln!("Warning: {} are already in use there, so new keys are refused from now on.", format_size(used));

@@ -18,20 +18,20 @@ async fn a_full_prefix_is_reported_and_stops_no_other() {
     assert_eq!(shell.run("quota set /r/ 1kB --each").2, "");
     shell.ok(&[put("/r/a/1", 900), put("/r/b/1", 100), put("/r/b/1", 100)].join("; "));
 
-    let refusal = "code = ResourceExhausted desc = prefix quota exceeded: \"/r/a/\" uses 900 bytes and this write needs 101, but the \
-                   quota of 1000 bytes for each child of \"/r/\" allows new keys only up to 1000";
+    let refusal = "code = ResourceExhausted desc = prefix quota exceeded: \"/r/a/\" uses 900 live bytes and this write needs 101, but \
+                   the quota of 1000 bytes for each child of \"/r/\" allows new keys only up to 1000";
     shell.fails(&put("/r/a/2", 101), 1, refusal);
-    shell.fails(&put("/r/a/1", 1_101), 1, "allows updates only up to 2000");
+    shell.fails(&put("/r/a/1", 1_101), 1, "allows writes only up to 2000");
     // This put is also beyond the store's quota.
     shell.fails(&put("/r/c", 20_000), 1, "prefix quota exceeded");
     assert_eq!(shell.ok("alarm list"), "");
 
     let list = "  LIMIT     USED   USE%  PREFIX
- 5.0 kB   1.1 kB    22%  /r/
+ 5.0 kB   1.0 kB    20%  /r/
  1.0 kB    900 B    90%  /r/ --each (largest: /r/a/)
 ";
     assert_eq!(shell.ok("quota list"), list);
-    let first = r#"{"quotas":[{"prefix":"L3Iv","each":false,"limit_bytes":5000,"largest":"L3Iv","used_bytes":1100},"#;
+    let first = r#"{"quotas":[{"prefix":"L3Iv","each":false,"limit_bytes":5000,"largest":"L3Iv","used_bytes":1000},"#;
     assert!(shell.ok("quota list -w json").starts_with(first));
     let usage = "
   TOTAL    LIMIT     LIVE  HISTORY      KEYS  REVISIONS  PREFIX
@@ -43,9 +43,9 @@ async fn a_full_prefix_is_reported_and_stops_no_other() {
     let finding = r#""kind":"prefix-quota","problem":"has used 90% of the quota for a child of \"/r/\"""#;
     assert!(shell.run("doctor -w json").1.contains(finding), "{:?}", shell.run("doctor -w json"));
 
-    shell.ok("del /r/a/1");
-    shell.fails(&put("/r/a/2", 1_000), 1, "prefix quota exceeded");
-    shell.ok(&format!("compaction 5; {}", put("/r/a/2", 1_000)));
+    shell.ok(&format!("del /r/a/1; {}; del /r/a/2", put("/r/a/2", 1_000)));
+    shell.fails(&put("/r/a/2", 1_000), 1, "uses 2040 bytes with history");
+    shell.ok(&format!("compaction 7; {}", put("/r/a/2", 1_000)));
     shell.ok(&format!("quota remove /r/ --each; {}", put("/r/a/3", 1_000)));
     assert!(!shell.run("doctor -w json").1.contains("prefix-quota"));
 

@@ -81,6 +81,12 @@ impl Item for Newest {
         revisions as u64 * cost(key_len, 0) + self.older_bytes + u64::from(newest_put.value_bytes())
     }
 
+    /// The logical size of the newest revision, unless the key is deleted.
+    #[inline]
+    fn live_bytes(&self, key_len: usize) -> u64 {
+        if self.last.is_tombstone() { 0 } else { cost(key_len, self.last.value_bytes() as usize) }
+    }
+
     /// The revision at which the key was created or deleted.
     #[inline]
     fn since(&self) -> Revision {
@@ -258,6 +264,11 @@ impl Versions<'_> {
     /// Returns the logical size of the retained revisions, if the key has `key_len` bytes.
     pub(super) fn stored_bytes(&self, key_len: usize) -> u64 {
         self.newest.stored_bytes(key_len)
+    }
+
+    /// Returns the logical size of the current value, if the key has `key_len` bytes.
+    pub(super) fn live_bytes(&self, key_len: usize) -> u64 {
+        self.newest.live_bytes(key_len)
     }
 
     /// Returns the newest revision at or before `main`, if the key existed then.

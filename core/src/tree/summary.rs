@@ -10,6 +10,8 @@ pub(crate) struct Summary {
     pub(crate) weight: u64,
     /// The sum of [`Item::stored_bytes`].
     pub(crate) stored_bytes: u64,
+    /// The sum of [`Item::live_bytes`].
+    pub(crate) live_bytes: u64,
     /// An upper bound on [`Item::since`].
     pub(crate) since: Revision,
     /// The lowest [`Item::since`] of the items that have a weight, or [`NEVER`] if there is none.
@@ -19,17 +21,27 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(super) const EMPTY: Self = Self { weight: 0, stored_bytes: 0, since: Revision(0), oldest: NEVER, due: NEVER };
+    pub(super) const EMPTY: Self =
+        Self { weight: 0, stored_bytes: 0, live_bytes: 0, since: Revision(0), oldest: NEVER, due: NEVER };
 
     pub(super) fn of(key_len: usize, item: &impl Item) -> Self {
-        let (weight, stored_bytes, since) = (item.weight(), item.stored_bytes(key_len), item.since());
-        Self { weight, stored_bytes, since, oldest: if weight > 0 { since } else { NEVER }, due: item.due() }
+        let (weight, since) = (item.weight(), item.since());
+        let (stored_bytes, live_bytes) = (item.stored_bytes(key_len), item.live_bytes(key_len));
+        Self {
+            weight,
+            stored_bytes,
+            live_bytes,
+            since,
+            oldest: if weight > 0 { since } else { NEVER },
+            due: item.due(),
+        }
     }
 
     pub(super) fn and(self, other: Self) -> Self {
         Self {
             weight: self.weight + other.weight,
             stored_bytes: self.stored_bytes + other.stored_bytes,
+            live_bytes: self.live_bytes + other.live_bytes,
             since: self.since.max(other.since),
             oldest: self.oldest.min(other.oldest),
             due: self.due.min(other.due),

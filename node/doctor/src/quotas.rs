@@ -40,7 +40,7 @@ pub(crate) fn causes<'a>(reported: impl Iterator<Item = &'a NearLimit>) -> impl 
         Cause::new(
             "prefix-quota",
             format!("has used {}% of the quota for {keys}", (share * 100.0) as u32),
-            "run quota list and usage to find the keys. Delete some and compact, or raise the limit with quota set",
+            "run quota list and usage to find the keys. Delete some, compact their history, or raise the limit with quota set",
         )
     })
 }

@@ -202,7 +202,7 @@ impl ServerState<'_> {
 }
 
 /// A unary call, named by its request message.
-pub trait Method: prost::Message + Default + 'static {
+pub trait Method: prost::Message + Clone + Default + 'static {
     /// The reply message.
     type Reply: prost::Message + Default + 'static;
     /// The data from the request that [`Method::finish`] needs.

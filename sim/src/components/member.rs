@@ -122,6 +122,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "exercise/logins" => OnStore(logins::exercise),
     /// A full prefix quota leaves a small room for the write with which Kubernetes begins a compaction.
     "exercise/remedies" => OnStore(|mut member, _| remedies::check_compactor(&mut member)),
+    /// A put that has waited for its turn is refused if the puts before it have filled its prefix quota.
+    "exercise/delayed-puts" => OnStore(|mut member, _| remedies::check_delayed(&mut member)),
     /// Locks, campaigns and `Observe` agree with a model of the queue, while clients leave and history is compacted.
     "exercise/elections" => OnStore(elections::exercise),
 };

@@ -81,7 +81,8 @@ impl Model {
                 let size = |put: &Put| cost(&put.key, self.value_bytes(put));
                 let added = paths.iter().map(|path| path.iter().filter(is_own).map(size).sum()).fold(0, u64::max);
                 let are_updates = puts().filter(is_own).all(|put| self.current_bytes(&put.key).is_some());
-                self.usage(rule, name) + added <= if are_updates { 2 * limit } else { *limit }
+                let has_room_for_keys = are_updates || self.live_bytes(rule, name) + added <= *limit;
+                has_room_for_keys && self.total_bytes(rule, name) + added <= 2 * limit
             })
         })
     }
@@ -91,8 +92,18 @@ impl Model {
         self.changes.keys().filter_map(|key| group(rule, key)).map(|name| self.usage(rule, name)).max().unwrap_or(0)
     }
 
-    /// Returns the bytes of the keys that `rule` counts under `name`.
+    /// Returns the part of its limit that the keys use which `rule` counts under `name`.
     pub(crate) fn usage(&self, rule: &(String, bool), name: &str) -> u64 {
+        self.live_bytes(rule, name).max(self.total_bytes(rule, name).div_ceil(2))
+    }
+
+    fn live_bytes(&self, rule: &(String, bool), name: &str) -> u64 {
+        let keys = self.changes.keys().filter(|key| group(rule, key) == Some(name));
+        keys.filter_map(|key| Some(cost(key, self.current_bytes(key)?))).sum()
+    }
+
+    /// Returns the bytes of the keys that `rule` counts under `name`, with their history.
+    fn total_bytes(&self, rule: &(String, bool), name: &str) -> u64 {
         let keys = self.changes.iter().filter(|(key, _)| group(rule, key) == Some(name));
         let bytes = keys.flat_map(|(key, changes)| {
             let (old, new) = changes.split_at(changes.partition_point(|change| change.revision <= self.compacted));

@@ -7,7 +7,7 @@ pub struct SetQuotaRequest {
     /// Whether each child of the prefix has its own limit.
     #[prost(bool, tag = "2")]
     pub each: bool,
-    /// The usage up to which new keys are accepted. Must not be 0.
+    /// The live bytes up to which new keys are accepted. Must not be 0.
     #[prost(uint64, tag = "3")]
     pub limit_bytes: u64,
 }
@@ -36,7 +36,7 @@ pub struct Quota {
     /// The prefix, or with `each` its largest child. Cut off after 1024 bytes.
     #[prost(bytes = "bytes", tag = "4")]
     pub largest: ::prost::bytes::Bytes,
-    /// The live and history bytes of `largest`.
+    /// The live bytes of `largest`, or half of its live and history bytes if that is more.
     #[prost(uint64, tag = "5")]
     pub used_bytes: u64,
 }

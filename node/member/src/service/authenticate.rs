@@ -117,6 +117,7 @@ impl Call for AuthenticateCall {
                 self.token = token;
                 Ok(Step::Reply)
             }
+            Event::Delayed(request) => Ok(Step::Request(*request)),
             Event::Received | Event::Hashed(_) | Event::Done => {
                 admit(self.is_for_learners, state)?;
                 Ok(Step::Request(Request::ReadIndex))

@@ -108,6 +108,8 @@ pub struct MethodCall<M: Method> {
 struct Checked<M: Method> {
     /// What [`Method::finish`] needs of the request. An error is the reply, whatever consensus answers.
     context: Result<M::Context, Status>,
+    /// A copy of a write that the prefix quotas must check again if it is [delayed](io::Event::Delayed).
+    limited: Option<M>,
     /// The call waits for its [`Request::TryReadIndex`]. The authorization begins after that.
     is_trying: bool,
     authorization: Authorization,
@@ -134,6 +136,8 @@ impl<M: Method> MethodCall<M> {
         state: &ServerState<'_>,
         author: &dyn Fn() -> Result<Author, Error>,
     ) -> Result<io::Step, Status> {
+        let is_limited = !state.view.quotas().all().is_empty() && self.request.cost() > 0;
+        let limited = is_limited.then(|| self.request.clone());
         let (consensus_request, context) = match check_request(std::mem::take(&mut self.request), state) {
             Ok(checked) => checked,
             Err(status) => {
@@ -148,7 +152,7 @@ impl<M: Method> MethodCall<M> {
         let is_trying =
             consensus_request.is_none() && context.as_ref().is_ok_and(|it| M::tries_read_index(it, state.view));
         let authorization = Authorization::new(consensus_request, self.is_anonymous, needs_hash);
-        let checked = self.checked.insert(Checked { context, is_trying, authorization, answer: None });
+        let checked = self.checked.insert(Checked { context, limited, is_trying, authorization, answer: None });
         if is_trying {
             return Ok(io::Step::Request(Request::TryReadIndex));
         }
@@ -215,6 +219,13 @@ impl<M: Method> Call for MethodCall<M> {
     ) -> Result<io::Step, Status> {
         let Some(checked) = &mut self.checked else { return self.start(event, state, author) };
         let next = match event {
+            io::Event::Delayed(request) => match checked.limited.take_if(|it| it.overrun(state.view).is_some()) {
+                Some(write) => {
+                    (self.request, self.checked) = (write, None);
+                    return self.start(io::Event::Received, state, author);
+                }
+                None => Next::Request(*request),
+            },
             io::Event::Answered(_) if checked.is_trying => {
                 checked.is_trying = false;
                 checked.authorization.begin(&Authorizer {

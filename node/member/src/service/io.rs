@@ -40,6 +40,9 @@ pub enum Event {
     Received,
     /// Consensus has answered.
     Answered(Result<Response, Status>),
+    /// This put or txn of a [`Step::Request`] has waited for its turn, and has not been sent to consensus yet. The call returns
+    /// it in the next step, unless the writes before it have filled a prefix quota.
+    Delayed(Box<Request>),
     /// The hash of the password.
     Hashed(String),
     /// The password is correct, and this is the user's token.

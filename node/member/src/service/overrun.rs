@@ -1,20 +1,18 @@
 //! Decides whether a write would exceed a prefix quota.
+//!
+//! A write that creates a key must keep the live keys within the limit. Every write must keep the live keys and the history
+//! together within [`HISTORY_FACTOR`] times the limit.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::request_op::Request;
-use quorate_core::quota::{Group, Rule};
+use quorate_core::quota::{Group, HISTORY_FACTOR, Rule};
 use quorate_core::store::{GroupSize, Growth, View};
 
 use super::Method as _;
 use crate::status::{Code, Status};
-
-/// Existing keys can be updated until their group uses this many times its limit. Kubernetes updates an object in order to
-/// delete it, and the old revisions count until they are compacted, so a full prefix needs room for about one more
-/// copy of every key.
-pub const UPDATE_FACTOR: u64 = 2;
 
 /// The beginning of a refusal's text.
 pub const REFUSAL: &str = "prefix quota exceeded";
@@ -114,7 +112,7 @@ impl<'a> Meter<'a> {
         let (counted, limit_bytes) = if namespace.is_empty() || namespace == group.name() {
             (Group::Key(&put.key), 0)
         } else {
-            (group, rule.limit_bytes.saturating_mul(UPDATE_FACTOR))
+            (group, rule.limit_bytes.saturating_mul(HISTORY_FACTOR))
         };
         self.view.size_of(counted).bytes.saturating_add(self.bytes_max) <= limit_bytes.saturating_add(COMPACTOR_BYTES)
     }
@@ -150,26 +148,34 @@ fn merge<K: Ord>(
 }
 
 impl Demand<'_> {
-    fn allowed_bytes(&self) -> u64 {
-        self.rule.limit_bytes.saturating_mul(if self.growth.creates { 1 } else { UPDATE_FACTOR })
+    fn total_bytes_max(&self) -> u64 {
+        self.rule.limit_bytes.saturating_mul(HISTORY_FACTOR)
+    }
+
+    fn exceeds_live_limit(&self) -> bool {
+        self.growth.creates && self.size.live_bytes.saturating_add(self.growth.bytes) > self.rule.limit_bytes
     }
 
     fn is_too_large(&self) -> bool {
-        self.size.bytes.saturating_add(self.growth.bytes) > self.allowed_bytes()
+        self.exceeds_live_limit() || self.size.bytes.saturating_add(self.growth.bytes) > self.total_bytes_max()
     }
 
     fn may_fit_soon(&self) -> bool {
-        self.size.is_shrinking && self.growth.bytes <= self.allowed_bytes()
+        self.size.is_shrinking && !self.exceeds_live_limit() && self.growth.bytes <= self.total_bytes_max()
     }
 
     fn refusal(&self) -> Status {
         let Rule { scope, limit_bytes } = self.rule;
-        let (group, used, needed) = (quoted(self.group.name()), self.size.bytes, self.growth.bytes);
+        let (group, needed) = (quoted(self.group.name()), self.growth.bytes);
         let keys = format!("{}{}", if scope.each { "each child of " } else { "" }, quoted(&scope.prefix));
-        let (kind, allowed) = (if self.growth.creates { "new keys" } else { "updates" }, self.allowed_bytes());
+        let (used, allowed) = if self.exceeds_live_limit() {
+            (format!("{} live bytes", self.size.live_bytes), format!("new keys only up to {limit_bytes}"))
+        } else {
+            (format!("{} bytes with history", self.size.bytes), format!("writes only up to {}", self.total_bytes_max()))
+        };
         let text = format!(
-            "{REFUSAL}: {group} uses {used} bytes and this write needs {needed}, but the quota of {limit_bytes} bytes \
-             for {keys} allows {kind} only up to {allowed}"
+            "{REFUSAL}: {group} uses {used} and this write needs {needed}, but the quota of {limit_bytes} bytes for {keys} \
+             allows {allowed}"
         );
         Status::new(Code::ResourceExhausted, text)
     }

@@ -171,7 +171,7 @@ impl Server {
         timed: &mut Timed<'_>,
         mut record: Option<&mut Record>,
     ) -> Result<Box<dyn AnyCall>, Status> {
-        let mut event = Event::Received;
+        let (mut event, mut turn) = (Event::Received, None);
         loop {
             if self.waits_for_index(method, caller) {
                 self.member.loaded().await;
@@ -184,7 +184,14 @@ impl Server {
             let step;
             (step, call) =
                 if is_heavy { self.offload(caller, Cost::Short, advance).await? } else { advance(self, caller) }?;
+            let is_write = matches!(&step, Step::Request(request) if is_put_or_txn(request));
+            // Any other step could keep the turn for long.
+            let own_turn = turn.take().filter(|_| is_write);
             event = match step {
+                Step::Request(request) if is_write && own_turn.is_none() && self.has_prefix_quotas() => {
+                    turn = Some(Box::pin(self.await_turn(caller, bytes)).await?);
+                    Event::Delayed(Box::new(request))
+                }
                 Step::Request(request) => {
                     if is_from_client && !matches!(request, Request::TryReadIndex) {
                         self.catch_up.gate().check_in_service()?;
@@ -197,7 +204,10 @@ impl Server {
                         | Request::CommandBy(_, Operation::V3(Command::LeaseGrant(_))) => {
                             Box::pin(self.grant(caller, request, bytes)).await
                         }
-                        Request::Command(_) | Request::CommandBy(..) => self.propose(caller, request, bytes).await,
+                        Request::Command(_) | Request::CommandBy(..) => match own_turn {
+                            Some(charge) => Box::pin(self.submit(request, charge)).await,
+                            None => self.propose(caller, request, bytes).await,
+                        },
                         Request::ReadIndex
                         | Request::TryReadIndex
                         | Request::KeepAlive(_)
@@ -349,14 +359,29 @@ impl Server {
 
     /// Submits a command of about `bytes` to consensus when it is the turn of `caller`.
     pub(crate) async fn propose(&self, caller: &Caller, request: Request, bytes: usize) -> Result<Response, Status> {
-        let _pending = GaugeGuard::new(&self.metrics.proposals_pending);
-        let charge = match self.resources.budget.admit_proposal(self.client(caller), bytes as u64)? {
+        let charge = self.await_turn(caller, bytes).await?;
+        self.submit(request, charge).await
+    }
+
+    fn has_prefix_quotas(&self) -> bool {
+        !self.member.published().view.quotas().all().is_empty()
+    }
+
+    /// Waits until `caller` may propose a command of about `bytes`.
+    async fn await_turn(&self, caller: &Caller, bytes: usize) -> Result<Charge, Status> {
+        Ok(match self.resources.budget.admit_proposal(self.client(caller), bytes as u64)? {
             Admission::Immediate(charge) => charge,
             Admission::Queued(ticket) => {
+                let _pending = GaugeGuard::new(&self.metrics.proposals_pending);
                 let limit = admission_timeout(self.settings.election_timeout);
                 Box::pin(tokio::time::timeout(limit, ticket)).await.unwrap_or(Err(Refused))?
             }
-        };
+        })
+    }
+
+    /// Submits a command to consensus. `charge` is its turn.
+    async fn submit(&self, request: Request, charge: Charge) -> Result<Response, Status> {
+        let _pending = GaugeGuard::new(&self.metrics.proposals_pending);
         let is_v2 = matches!(&request, Request::Command(Operation::V2(_)));
         let (member, id) = (self.member.clone(), self.member.next_request());
         let submitted = async move {
@@ -393,6 +418,11 @@ impl Server {
         }
         answer
     }
+}
+
+fn is_put_or_txn(request: &Request) -> bool {
+    let (Request::Command(operation) | Request::CommandBy(_, operation)) = request else { return false };
+    matches!(operation, Operation::V3(Command::Put(_) | Command::Txn(_)))
 }
 
 /// Returns whether consensus has failed or timed out, as opposed to rejecting the request.
