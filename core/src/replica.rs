@@ -557,6 +557,7 @@ impl Replica {
             PeerMessage::Poll(message) => self.on_poll_message(from, message, out),
             PeerMessage::Priority(message) => self.on_priority_message(from, message),
             PeerMessage::Choked { streak } => self.on_choked(from, streak),
+            PeerMessage::CallsFail => self.on_calls_fail(from),
             PeerMessage::Throughput { bytes_per_second } => self.on_throughput(from, bytes_per_second),
             PeerMessage::RebuildForRoom { alarm, is_withdrawn } => self.on_rebuild_notice(alarm, is_withdrawn),
         }
@@ -743,6 +744,9 @@ impl Replica {
         while let Some((id, error)) = self.waiting.remove_timed_out(self.now, is_leader_known) {
             let is_transfer = self.handovers.forget(id);
             self.note_stuck_forward(id);
+            if !is_transfer {
+                self.note_failed_call(out);
+            }
             self.forget(id);
             out.push(refusal(id, if is_transfer { Error::TimeoutLeaderTransfer } else { error }));
         }

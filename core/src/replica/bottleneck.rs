@@ -4,14 +4,18 @@
 //! limits its uncommitted entries to a *window* of what it commits in one *period*, and [defers](super::deferred) further
 //! writes. A transfer has to deliver only the window, because members submit the deferred writes to the next leader.
 //!
-//! A full window only means that the leader is busy. It is *choked* if a new write could not commit within the request timeout.
+//! A full window only means that the leader is busy. It is *choked* if a new write could not commit within the request timeout,
+//! or if calls keep failing on any member. The backlog alone does not show the latter, because a follower refuses large writes
+//! after a timeout, and the backlog then drains.
 
 mod meter;
+mod workload;
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use self::meter::Meter;
+pub(super) use self::workload::Workload;
 use super::Replica;
 use super::io::Output;
 use crate::knob::Knob;
@@ -28,8 +32,11 @@ const LINGER_PERIODS: u32 = 5;
 const OVERLOAD_LINGER_PERIODS: u32 = 20;
 /// Once a quorum has all entries, a transfer waits this many more periods for its target.
 const DRAIN_PERIODS: u32 = 3;
-/// A leader is choked once new writes would have failed at the end of this many periods in a row.
+/// A leader is choked once new writes would have failed at the end of this many periods in a row, or once calls have failed in
+/// this many of the last 32 periods.
 const CHOKED_PERIODS: usize = 4;
+/// Failed calls choke a leader only if the latest was within this many periods.
+const RECENT_PERIODS: u32 = 4;
 
 /// Returns the period in which a leader measures its links.
 pub(super) fn period(election_timeout: Duration) -> Duration {
@@ -52,6 +59,8 @@ pub(super) struct Bottleneck {
     meter: Meter,
     /// The number of periods in a row at whose end a new write would have failed.
     failing_periods: usize,
+    /// One bit for each period, which is set if a call has failed in it. The lowest bit is the current period.
+    failed_calls: u32,
 }
 
 /// The leader's writes at the end of a period.
@@ -77,6 +86,7 @@ impl Bottleneck {
             removal_allowance: WINDOW_BYTES_MIN,
             meter: Meter::default(),
             failing_periods: 0,
+            failed_calls: 0,
         }
     }
 
@@ -105,7 +115,9 @@ impl Bottleneck {
 
     /// Returns whether calls fail, or are about to, because the links cannot carry them.
     pub(super) fn is_choked(&self) -> bool {
-        self.failing_periods >= Knob::ChokedPeriods.or(CHOKED_PERIODS)
+        let is_recent = self.failed_calls.trailing_zeros() < RECENT_PERIODS;
+        let failed_periods = if is_recent { self.failed_calls.count_ones() as usize } else { 0 };
+        self.failing_periods.max(failed_periods) >= Knob::ChokedPeriods.or(CHOKED_PERIODS)
     }
 
     fn is_over(&self, now: Instant, period: Duration) -> bool {
@@ -119,7 +131,8 @@ impl Bottleneck {
         let is_too_long = self.meter.rate().is_some_and(|rate| backlog.bytes >= bytes_in(request_timeout, rate));
         let is_failing = backlog.is_refusing || is_too_long || self.meter.waited(now) >= request_timeout;
         self.failing_periods = if backlog.is_window_full && is_failing { self.failing_periods + 1 } else { 0 };
-        self.is_overload |= self.failing_periods > 0;
+        self.is_overload |= self.failing_periods > 0 || self.failed_calls != 0;
+        self.failed_calls <<= 1;
         self.period_began = now;
         self.committed_before = backlog.committed_total;
     }
@@ -163,6 +176,15 @@ impl Replica {
         })
     }
 
+    /// Handles [`PeerMessage::CallsFail`](super::PeerMessage::CallsFail), or a failed call of this leader's own client. It
+    /// counts only if this leader's links can explain it.
+    pub(super) fn on_calls_fail(&mut self, on: NodeId) {
+        let is_explained = on == self.member || self.raft.is_overloaded(on);
+        if let Some(bottleneck) = self.leading.as_mut().and_then(|leading| leading.bottleneck.as_mut()) {
+            bottleneck.failed_calls |= u32::from(is_explained);
+        }
+    }
+
     /// Measures the links of a leader. Call it about once per heartbeat.
     pub(super) fn measure_links(&mut self, out: &mut Vec<Output>) {
         let (now, period) = (self.now, period(self.config.raft.election_timeout));
@@ -173,6 +195,7 @@ impl Replica {
             is_refusing: !self.has_room_for(usize::MAX),
         };
         let Some(leading) = &mut self.leading else { return };
+        leading.workload.observe(now, backlog.committed_total, period);
         if self.raft.are_links_bottleneck() {
             leading.bottleneck.get_or_insert_with(|| Bottleneck::new(now, backlog.committed_total, None)).last_seen =
                 now;
@@ -244,6 +267,18 @@ mod tests {
             end_period(&mut bottleneck, committed, 0);
             assert_eq!(bottleneck.window_bytes, Some(window));
         }
+    }
+
+    #[test]
+    fn waves_of_failed_calls_choke_a_leader_whose_backlog_drains_in_between() {
+        let mut bottleneck = bottleneck();
+        let choked = (0..30).filter(|period| {
+            bottleneck.failed_calls |= u32::from([1, 2, 12, 13].contains(period));
+            let is_choked = bottleneck.is_choked();
+            end_period(&mut bottleneck, 100_000, 0);
+            is_choked
+        });
+        assert_eq!(Vec::from_iter(choked), [13, 14, 15, 16]);
     }
 
     #[test]

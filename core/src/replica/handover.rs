@@ -15,6 +15,7 @@ use core::time::Duration;
 use self::facts::{Candidate, Decision, Facts, News};
 use self::policy::Policy;
 pub use self::reason::{Handover, HandoverReason};
+use super::bottleneck::period;
 use super::io::{Output, Response};
 use super::priority::{PriorityMessage, validity};
 use super::{Config, PeerMessage, Replica};
@@ -25,6 +26,8 @@ use crate::{Instant, NodeId, RequestId, raft};
 pub(super) struct Handovers {
     policy: Policy,
     next_check: Instant,
+    /// The earliest time for the next [`PeerMessage::CallsFail`].
+    next_report: Instant,
     last: Option<Handover>,
     /// The client's request for the transfer in progress, and its target.
     requested: Option<(RequestId, NodeId)>,
@@ -33,14 +36,14 @@ pub(super) struct Handovers {
 crate::at_rest! {
     Handovers {
         temporary: requested;
-        lasting: policy, next_check, last;
+        lasting: policy, next_check, next_report, last;
     }
 }
 
 impl Handovers {
     pub(super) fn new(member: NodeId, config: &Config) -> Self {
         let policy = Policy::new(member, config.raft.election_timeout);
-        Self { policy, next_check: Instant(0), last: None, requested: None }
+        Self { policy, next_check: Instant(0), next_report: Instant(0), last: None, requested: None }
     }
 
     /// Forgets the request `id`, and returns whether it was for a transfer.
@@ -76,7 +79,7 @@ impl Replica {
             return;
         }
         self.handovers.next_check = self.now + self.config.raft.heartbeat;
-        self.handovers.policy.expire(self.now, self.status.leader, self.leader_since);
+        self.handovers.policy.observe(self.now, self.status.leader, self.leader_since);
         self.volunteer(out);
         let Some(leading) = &mut self.leading else { return };
         leading.volunteers.observe(self.now, self.leader_since, &self.raft, &self.config.raft);
@@ -125,6 +128,23 @@ impl Replica {
             }
             (PriorityMessage::Volunteer(_), None) => {}
             (PriorityMessage::Yielding { to, count }, _) => self.hear(from, News::Yielded { to, count }),
+        }
+    }
+
+    /// Lets the leader know that a client's call has timed out, or was refused because of an earlier timeout.
+    pub(super) fn note_failed_call(&mut self, out: &mut Vec<Output>) {
+        let election_timeout = self.config.raft.election_timeout;
+        // The leader is not to blame for a call that has waited for its predecessor, or for this member's disk.
+        let is_leaders = self.now >= self.leader_since + self.config.request_timeout
+            && self.pace.is_prompt(self.now, election_timeout);
+        if !is_leaders || self.now < self.handovers.next_report {
+            return;
+        }
+        self.handovers.next_report = self.now + period(election_timeout);
+        match self.remote_leader() {
+            Some(to) if self.level.has_baseline() => out.push(Output::Send { to, message: PeerMessage::CallsFail }),
+            Some(_) => {}
+            None => self.on_calls_fail(self.member),
         }
     }
 
@@ -193,6 +213,7 @@ impl Replica {
             is_busy: bottleneck.is_some_and(|it| it.is_busy()),
             throughput: bottleneck.and_then(|it| it.throughput()),
             throughput_max: bottleneck.and_then(|it| it.throughput_max(*now, raft.uncommitted_bytes())),
+            workload: leading.workload.bytes_per_second(),
             is_choked: bottleneck.is_some_and(|it| it.is_choked()),
             candidates: candidates.collect(),
         })

@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Replica;
-use super::bottleneck::Bottleneck;
+use super::bottleneck::{Bottleneck, Workload};
 use super::deferred::Deferred;
 use super::exclusion::Exclusions;
 use super::io::Output;
@@ -21,6 +21,7 @@ use crate::{Instant, LogIndex, NodeId};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leading {
     pub(super) bottleneck: Option<Bottleneck>,
+    pub(super) workload: Workload,
     pub(super) deferred: Deferred,
     pub(super) unsynced: UnsyncedWrites,
     pub(super) keep_alives: KeepAlives,
@@ -36,7 +37,7 @@ crate::at_rest! {
     Leading {
         temporary: bottleneck, senders;
         parts: deferred, unsynced, keep_alives, lease_log, exclusions, reports;
-        lasting: volunteers;
+        lasting: workload, volunteers;
     }
 }
 

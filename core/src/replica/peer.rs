@@ -152,6 +152,8 @@ pub enum PeerMessage {
         /// Whether the member has found since that its state is wrong.
         is_withdrawn: bool,
     },
+    /// Tells the leader that calls of the sender's clients have failed, although the sender's own log and applier keep up.
+    CallsFail,
 }
 
 impl PeerMessage {

@@ -94,6 +94,7 @@ layout! {
     Long(10) => Choked { streak },
     Long(11) => Throughput { bytes_per_second },
     Long(12) => RebuildForRoom { alarm, is_withdrawn },
+    Long(13) => CallsFail,
 }
 
 impl PeerMessage {

@@ -421,6 +421,9 @@ impl Replica {
         let lag = self.raft.status().commit.0 - self.applied.0;
         let is_stuck = self.proposals.stuck.is_some_and(|(_, until)| self.now < until)
             && write.size() > Knob::SmallCommandBytes.or(SMALL_COMMAND_BYTES);
+        if is_stuck {
+            self.note_failed_call(out);
+        }
         if lag > self.config.apply_lag_max || is_stuck || !self.has_room_for(write.size()) {
             self.respond(write.id(), Err(Error::TooManyRequests), out);
         } else if self.is_window_full() || self.defers_own_writes() {

@@ -14,6 +14,7 @@
 //! | `slow_links.rs` | transfers over links with little bandwidth |
 //! | `placement.rs` | slow uplinks, and a member with a priority |
 //! | `experiments.rs` | unequal links, with and without handovers |
+//! | `failing_calls.rs` | slow uplinks that make a follower's calls fail, or that no handover avoids |
 //! | `small_disk.rs` | a member without room for a second copy of the store |
 //! | `small_memory.rs` | a member whose index outgrows its memory |
 
@@ -21,6 +22,7 @@ mod bench;
 mod black_hole;
 mod dead_connections;
 mod experiments;
+mod failing_calls;
 mod flood;
 mod lasting_faults;
 mod placement;
@@ -38,7 +40,7 @@ use crate::oracles::panics::{catch_panic, on_own_thread};
 pub(super) const SCENARIO_PERIOD: u64 = 16 * placement::ALL.len() as u64;
 
 /// The first seed of each scenario.
-pub(super) const SCENARIO_SEEDS: [u64; 12] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 15, 23, 31];
+pub(super) const SCENARIO_SEEDS: [u64; 13] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 15, 23, 31, 39];
 
 /// Runs the scenario of `seed`.
 pub(super) fn run(seed: u64, recording: Recording) -> Report {

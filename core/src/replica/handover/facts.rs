@@ -33,6 +33,8 @@ pub(super) struct Facts {
     pub(super) throughput: Option<u64>,
     /// An upper bound for the throughput, if too little commits to measure it.
     pub(super) throughput_max: Option<u64>,
+    /// The bytes per second that this leader has recently committed, whether or not its links were the bottleneck.
+    pub(super) workload: u64,
     /// Whether calls fail, or are about to, because of the links.
     pub(super) is_choked: bool,
     pub(super) candidates: Vec<Candidate>,

@@ -4,7 +4,8 @@
 //! - A busy leader stays. A choked one cannot tell its own link from links that are all too slow, so its handover is an
 //!   experiment. A successor that is clearly slower hands back. The next experiment then has to wait, each time twice as long.
 //! - A healthy leader leaves for a higher priority, after that member's probation. Each such handover doubles the member's next
-//!   probation, until it has led for ten minutes or has left for a priority or for a client.
+//!   probation, until it has led for ten minutes or has left for a priority or for a client. It stays if that member has
+//!   proved too slow for the current writes.
 //!
 //! To add a reason, add its variant, its condition in [`Policy::fault`], and a scenario in `core/testdata/handover`.
 
@@ -59,6 +60,9 @@ pub(super) struct Policy {
     throughputs: BTreeMap<NodeId, (u64, Instant)>,
     /// The term in which a choked leader has last announced its handover, and when.
     experiment: Option<(Term, Instant)>,
+    /// The streak that this member has announced as a leader, and when. It counts for this member only once another one leads,
+    /// because a failed transfer must be retried.
+    own_streak: Option<(u32, Instant)>,
     last_busy: Instant,
     last_choked: Option<Instant>,
     /// The term and the commit index at which this member last left for [`HandoverReason::NoCommit`]. It does not do so at
@@ -80,6 +84,7 @@ impl Policy {
             attempts,
             throughputs: BTreeMap::new(),
             experiment: None,
+            own_streak: None,
             last_busy: Instant(0),
             last_choked: None,
             stuck_at: None,
@@ -102,8 +107,14 @@ impl Policy {
         }
     }
 
-    /// Forgets what no longer matters. `leader` has led since `since`.
-    pub(super) fn expire(&mut self, now: Instant, leader: Option<NodeId>, since: Instant) {
+    /// Notes that `leader` has led since `since`, and forgets what no longer matters.
+    pub(super) fn observe(&mut self, now: Instant, leader: Option<NodeId>, since: Instant) {
+        let has_successor = leader.is_some_and(|leader| leader != self.member);
+        if let Some((streak, at)) = self.own_streak.take_if(|_| has_successor)
+            && now < at + self.trial()
+        {
+            self.attempts.record(Goal::FindFasterLink, streak, now);
+        }
         self.attempts.expire(now);
         self.throughputs.retain(|_, (_, at)| now < *at + THROUGHPUT_MEMORY);
         if let Some(leader) = leader.filter(|_| now >= since + REIGN_MIN) {
@@ -248,7 +259,10 @@ impl Policy {
 
     /// Returns the priority of `candidate` if its probation ends `within` that time, and 0 otherwise.
     fn earned_priority(&self, facts: &Facts, candidate: &Candidate, within: Duration) -> u64 {
-        let Some(offer) = candidate.offer.filter(|_| !self.is_slower(facts, candidate)) else { return 0 };
+        let would_choke = self.throughput_of(candidate).is_some_and(|theirs| theirs < facts.workload);
+        let Some(offer) = candidate.offer.filter(|_| !would_choke && !self.is_slower(facts, candidate)) else {
+            return 0;
+        };
         let goal = Goal::Prefer(candidate.id);
         let probation = self.attempts.pause(goal).saturating_sub(offer.fit_for);
         if probation.max(self.attempts.remaining_pause(goal, facts.now)) <= within { offer.priority } else { 0 }
@@ -270,6 +284,7 @@ impl Policy {
             HandoverReason::Priority => facts.throughput.is_some() && self.was_choked(facts.now),
             _ => false,
         };
+        self.own_streak = continues_streak.then_some((streak, facts.now));
         news.extend(continues_streak.then_some(News::Choked { streak }));
         news.extend(facts.throughput.map(News::Throughput));
         if reason.is_fault() {

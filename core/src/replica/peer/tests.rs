@@ -9,7 +9,7 @@ use super::PeerMessage;
 use crate::format::codec;
 
 /// Messages in hexadecimal, without the version byte, and their debug output.
-const GOLDEN: [(&str, &str); 34] = [
+const GOLDEN: [(&str, &str); 35] = [
     (
         "00 02 03 01 00",
         "Raft(Message { term: Term(2), incarnation: Incarnation(3), is_normal: true, body: BootstrapQuery })",
@@ -77,6 +77,7 @@ const GOLDEN: [(&str, &str); 34] = [
         "80 0c 020301 01",
         "RebuildForRoom { alarm: Alarm { kind: Excluded(Incarnation(3)), member: NodeId(1) }, is_withdrawn: true }",
     ),
+    ("80 0d", "CallsFail"),
 ];
 
 fn frame(hex: &str) -> Bytes {
@@ -95,7 +96,7 @@ fn messages_keep_their_bytes() {
 
 #[test]
 fn unknown_tags_and_incomplete_messages_are_refused() {
-    for hex in ["0b", "7f", "80", "80 0d", "80 00", "81 00 04"] {
+    for hex in ["0b", "7f", "80", "80 7f", "80 00", "81 00 04"] {
         assert!(codec::decode::<PeerMessage>(frame(hex)).is_err(), "{hex}");
     }
 }

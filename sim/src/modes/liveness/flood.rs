@@ -24,6 +24,8 @@ pub(super) struct Flood {
     pub(super) value_bytes: Option<usize>,
     /// For a bulk load, the number of puts that are kept in flight.
     pub(super) in_flight: Option<usize>,
+    /// If this is set, each client of a bulk load pauses for this long after every put.
+    pub(super) think_time: Option<Nanos>,
     pub(super) failures: u64,
     next: Nanos,
     /// The time until which each client is busy.
@@ -53,7 +55,7 @@ impl Flood {
     /// Records the end of a put. A client of a bulk load pauses after a refusal, which would otherwise count many times.
     pub(super) fn end(&mut self, now: Nanos, client: usize, has_succeeded: bool) {
         let pauses = !has_succeeded && self.in_flight.is_some();
-        self.busy.insert(client, if pauses { now + BULK_TIMEOUT / 2 } else { now });
+        self.busy.insert(client, now + self.think_time.unwrap_or(if pauses { BULK_TIMEOUT / 2 } else { 0 }));
         self.failures += u64::from(!has_succeeded);
     }
 }

@@ -7,7 +7,7 @@ use quorate_jepsen::history::{Op, Response};
 
 use super::bench::{Bench, request};
 use super::flood::{LOAD, VALUE_BYTES};
-use super::{experiments, flood, slow_links};
+use super::{experiments, failing_calls, flood, slow_links};
 use crate::devices::name::{Name, names};
 use crate::devices::network::Network;
 use crate::devices::time::{Nanos, SECOND};
@@ -15,14 +15,15 @@ use crate::nemesis::stragglers;
 use crate::oracles::{Oracle, Verdict};
 use crate::plan::draw::one_of;
 
-pub(super) const ALL: [fn(&mut Bench) -> Verdict; 4] = [slow_leader, overloaded, favourite, experiments::unequal_links];
+pub(super) const ALL: [fn(&mut Bench) -> Verdict; 5] =
+    [slow_leader, overloaded, favourite, experiments::unequal_links, failing_calls::run];
 
 /// With the mildest overload, the backlog needs about 17 s until a new put would reach the request timeout.
-const HANDOVER_TIME_MAX: Nanos = 30 * SECOND;
+pub(super) const HANDOVER_TIME_MAX: Nanos = 30 * SECOND;
 
 /// Starts the load, and leaves each of `members` an uplink with which it could lead only a part of that load. Returns the
 /// bytes per second that it could commit.
-fn choke(bench: &mut Bench, members: &[usize]) -> u64 {
+pub(super) fn choke(bench: &mut Bench, members: &[usize]) -> u64 {
     let rate = LOAD * one_of(&mut bench.rng, &[40, 55, 70]) / 100;
     let uplink = rate * (bench.world.env.setup.members as u64 - 1);
     members.iter().for_each(|member| bench.world.env.network.limit_uplink(*member, Some(uplink)));
@@ -42,7 +43,12 @@ fn without_failures(bench: &mut Bench, when: &str, action: impl FnOnce(&mut Benc
     }
 }
 
-fn await_leader(bench: &mut Bench, what: &str, time_max: Nanos, is_right: impl Fn(usize) -> bool) -> Verdict {
+pub(super) fn await_leader(
+    bench: &mut Bench,
+    what: &str,
+    time_max: Nanos,
+    is_right: impl Fn(usize) -> bool,
+) -> Verdict {
     bench.retry(what, time_max, |it| Ok(it.world.env.leader().filter(|leader| is_right(*leader)).map(drop)))
 }
 

@@ -129,3 +129,24 @@ fn a_busy_leader_does_not_yield_to_a_priority_that_is_known_to_be_slower() {
     facts.throughput = None;
     assert_eq!(decide(&mut policy, &facts), Some((2, HandoverReason::Priority)));
 }
+
+#[test]
+fn a_leader_does_not_yield_to_a_priority_that_could_not_carry_the_writes() {
+    let mut policy = policy();
+    policy.hear(at(0), Term(0), NodeId(2), News::Throughput(300));
+    for (workload, expected) in [(301, None), (300, Some((2, HandoverReason::Priority)))] {
+        let mut facts = Facts { workload, ..healthy(60) };
+        facts.candidates[0].offer = Some(Offer { priority: 1, fit_for: 60 * SECOND, is_fresh: true });
+        assert_eq!(decide(&mut policy, &facts), expected);
+    }
+}
+
+#[test]
+fn a_leader_remembers_its_own_experiment_once_a_successor_has_led() {
+    for (leader, expected) in [(1, Some((3, HandoverReason::SlowLink))), (4, None)] {
+        let mut policy = policy();
+        assert_eq!(decide(&mut policy, &choked(0, 1_000)), Some((4, HandoverReason::SlowLink)));
+        policy.observe(at(1), Some(NodeId(leader)), at(1));
+        assert_eq!(decide(&mut policy, &Facts { term: Term(2), ..choked(10, 1_000) }), expected);
+    }
+}
