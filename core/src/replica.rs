@@ -61,7 +61,7 @@ mod state_hash;
 mod traffic;
 mod waiting;
 
-pub use compactor::AutoCompaction;
+pub use compactor::{AutoCompaction, RevisionAges};
 pub use handover::{Handover, HandoverReason};
 pub use peer::{ChunkAck, LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId};
 pub use proposal::ttl_min;

@@ -2,6 +2,10 @@
 //!
 //! Only the leader proposes compactions. In periodic mode, every member samples the revision at regular intervals, so
 //! that a new leader knows which revision was current one period ago.
+//!
+//! A member saves the [ages of its samples](RevisionAges), and continues with them after a restart. Otherwise a member that
+//! restarts more often than its retention would never compact. Only the time in which it runs counts, because a wall clock may
+//! jump.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -10,7 +14,7 @@ use core::time::Duration;
 use super::Replica;
 use super::io::Output;
 use crate::command::Command;
-use crate::{Instant, Revision};
+use crate::{Incarnation, Instant, Revision};
 
 /// The amount of history that automatic compaction retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,77 +48,121 @@ const SAMPLES: u32 = 10;
 /// The minimum interval between two samples of the revision.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
+/// The maximum interval between two ticks. A restart loses the time since the last tick.
+const TICK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// A member's knowledge of how old some revisions are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RevisionAges {
+    /// The incarnation that has sampled the revisions. Another one may belong to a cluster with a different history.
+    pub incarnation: Incarnation,
+    /// Revisions with a lower bound for their age, oldest first.
+    pub samples: Vec<(Revision, Duration)>,
+}
+
+/// The intervals that follow from an [`AutoCompaction`].
+struct Schedule {
+    /// The age of the oldest sample that allows a compaction.
+    retention: Duration,
+    /// The time between two compactions.
+    pause: Duration,
+    /// The time between two samples.
+    sampling: Duration,
+}
+
+impl Schedule {
+    fn of(mode: AutoCompaction) -> Self {
+        match mode {
+            AutoCompaction::Periodic(retention) => {
+                let pause = retention.min(INTERVAL_MAX);
+                Self { retention, pause, sampling: (pause / SAMPLES).max(SAMPLE_INTERVAL_MIN) }
+            }
+            // The samples only delay the first compaction.
+            AutoCompaction::Revisions { interval, .. } => {
+                Self { retention: interval, pause: interval, sampling: interval }
+            }
+        }
+    }
+}
+
 /// Decides when to compact, and at which revision.
 #[derive(Clone, Debug)]
 pub(super) struct Compactor {
     mode: Option<AutoCompaction>,
-    /// The revision at each tick, oldest first. Once the queue is full, the first sample is one period old.
-    samples: VecDeque<Revision>,
-    /// The time of the next tick, or `None` before the first tick.
-    tick: Option<Instant>,
-    /// The revision of the last compaction that this member proposed.
-    last: Revision,
-    /// The time of the last compaction that this member proposed. Until then, the time at which the member started.
-    since: Instant,
-    /// Whether this member has proposed a compaction. The first periodic compaction waits for a full period, and later
-    /// ones wait for at most [`INTERVAL_MAX`].
-    is_running: bool,
+    /// The sampled revisions and their ages at the last tick, oldest first. Only the first is older than the retention.
+    samples: VecDeque<(Revision, Duration)>,
+    last_tick: Instant,
+    next_tick: Instant,
+    /// The revision and the time of the last compaction that this process has proposed.
+    last: Option<(Revision, Instant)>,
 }
 
 impl Compactor {
     pub(super) fn new(mode: Option<AutoCompaction>, now: Instant) -> Self {
-        let samples = VecDeque::new();
-        Self { mode, samples, tick: None, last: Revision(0), since: now, is_running: false }
+        let next_tick = if mode.is_some() { now } else { Instant::FAR };
+        Self { mode, samples: VecDeque::new(), last_tick: now, next_tick, last: None }
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        match self.mode {
-            Some(_) => self.tick.unwrap_or(Instant(0)),
-            None => Instant::FAR,
-        }
+        self.next_tick
     }
 
-    /// Runs a tick if one is due, and returns the revision to compact at, if any. `revision` is the current revision.
-    /// Always returns `None` unless this member `leads`.
-    fn due(&mut self, now: Instant, revision: Revision, leads: bool) -> Option<Revision> {
-        let mode = self.mode.filter(|_| now >= self.deadline())?;
-        let is_first = self.tick.is_none();
-        let due = match mode {
-            AutoCompaction::Periodic(period) => {
-                let (at_most, oldest) = (period.min(INTERVAL_MAX), self.samples.front().copied());
-                let interval = (at_most / SAMPLES).max(SAMPLE_INTERVAL_MIN);
-                self.tick = Some(now + interval);
-                let kept = 1 + usize::try_from(period.as_nanos() / interval.as_nanos()).unwrap_or(usize::MAX - 1);
-                self.samples.push_back(revision);
-                if self.samples.len() > kept {
-                    self.samples.pop_front();
-                }
-                let wait = if self.is_running { at_most } else { period };
-                oldest.filter(|oldest| now.since(self.since) >= wait && *oldest != self.last)
-            }
-            AutoCompaction::Revisions { keep, interval } => {
-                self.tick = Some(now + interval);
-                Some(Revision(revision.0.saturating_sub(keep))).filter(|at| at.0 > 0 && *at != self.last)
-            }
+    /// Runs a tick, and returns the revision to compact at, if any. `revision` is the current revision. Always returns
+    /// `None` unless this member `leads`.
+    fn tick(&mut self, now: Instant, revision: Revision, leads: bool) -> Option<Revision> {
+        let mode = self.mode?;
+        let Schedule { retention, pause, sampling } = Schedule::of(mode);
+        let elapsed = now.since(core::mem::replace(&mut self.last_tick, now));
+        self.samples.iter_mut().for_each(|(_, age)| *age = age.saturating_add(elapsed));
+        let (newest, mut newest_age) = self.samples.back().copied().unwrap_or((revision, sampling));
+        if newest_age >= sampling {
+            // After a crash, the state is older than the samples until the member has applied its log again.
+            self.samples.push_back((revision.max(newest), Duration::ZERO));
+            newest_age = Duration::ZERO;
+        }
+        self.next_tick = now + (sampling - newest_age).min(TICK_INTERVAL_MAX);
+        while self.samples.get(1).is_some_and(|(_, age)| *age >= retention) {
+            self.samples.pop_front();
+        }
+        let (oldest, _) = *self.samples.front().filter(|(_, age)| *age >= retention)?;
+        let at = match mode {
+            AutoCompaction::Periodic(_) => oldest,
+            AutoCompaction::Revisions { keep, .. } => Revision(revision.0.saturating_sub(keep)),
         };
-        due.filter(|_| leads && !is_first)
+        let is_new = self.last.is_none_or(|(last, since)| at != last && now.since(since) >= pause);
+        (leads && is_new && at.0 > 0).then_some(at)
     }
 
     /// Records that a compaction at revision `at` was proposed.
     fn done(&mut self, now: Instant, at: Revision) {
-        (self.last, self.since, self.is_running) = (at, now, true);
+        self.last = Some((at, now));
     }
 }
 
 impl Replica {
-    /// Proposes a compaction if one is due.
+    /// Continues with the `ages` of the last [`Output::SaveAges`] before the restart, if they belong to this incarnation.
+    #[must_use]
+    pub fn with_ages(mut self, ages: Option<RevisionAges>) -> Self {
+        if let Some(ages) = ages.filter(|ages| ages.incarnation == self.raft.identity().incarnation) {
+            self.compactor.samples = ages.samples.into();
+        }
+        self
+    }
+
+    /// Samples the revision and proposes a compaction, if they are due.
     pub(super) fn run_compactor(&mut self, out: &mut Vec<Output>) {
+        if self.now < self.compactor.deadline() {
+            return;
+        }
         let leads = self.leads();
-        let Some(revision) = self.compactor.due(self.now, self.revision, leads) else { return };
         // The result is ignored. If the compaction fails, the store has already been compacted further.
-        if self.propose_here(Command::Compact { revision }, out) {
+        if let Some(revision) = self.compactor.tick(self.now, self.revision, leads)
+            && self.propose_here(Command::Compact { revision }, out)
+        {
             self.compactor.done(self.now, revision);
         }
+        let (incarnation, samples) = (self.raft.identity().incarnation, self.compactor.samples.clone().into());
+        out.push(Output::SaveAges(RevisionAges { incarnation, samples }));
     }
 }
 
@@ -135,7 +183,7 @@ mod tests {
             let now = Instant(0) + u32::try_from(minute).unwrap() * MINUTE;
             let revision = Revision(100 + i64::try_from(minute).unwrap());
             while compactor.deadline() <= now {
-                if let Some(at) = compactor.due(now, revision, leads(minute)) {
+                if let Some(at) = compactor.tick(now, revision, leads(minute)) {
                     compactor.done(now, at);
                     compactions.push((minute, at.0));
                 }
@@ -146,19 +194,19 @@ mod tests {
 
     #[test]
     fn a_period_of_history_is_kept() {
-        // The compactor ticks every minute. It compacts after the first period, and then once per period.
+        // The compactor samples every minute. It compacts after the first period, and then once per period.
         let ten = AutoCompaction::Periodic(10 * MINUTE);
-        assert_eq!(run(ten, 35, |_| true), [(10, 100), (20, 109), (30, 119)]);
-        // With a long period, it ticks every 6 minutes and compacts once per hour after the first period.
+        assert_eq!(run(ten, 35, |_| true), [(10, 100), (20, 110), (30, 120)]);
+        // With a long period, it samples every 6 minutes and compacts once per hour after the first period.
         let day = AutoCompaction::Periodic(24 * 60 * MINUTE);
         let found = run(day, 24 * 60 + 130, |_| true);
-        assert_eq!(found, [(1440, 100), (1500, 154), (1560, 214)]);
+        assert_eq!(found, [(1440, 100), (1500, 160), (1560, 220)]);
     }
 
     #[test]
     fn only_the_leader_compacts_and_a_new_one_knows_the_past() {
         let ten = AutoCompaction::Periodic(10 * MINUTE);
-        assert_eq!(run(ten, 35, |minute| minute > 22), [(23, 112), (33, 122)]);
+        assert_eq!(run(ten, 35, |minute| minute > 22), [(23, 113), (33, 123)]);
         assert_eq!(run(ten, 35, |_| false), []);
     }
 
@@ -176,7 +224,7 @@ mod tests {
         let mut found = vec![];
         for tick in 0..5 {
             let now = Instant(0) + tick * REVISIONS_INTERVAL;
-            if let Some(at) = compactor.due(now, Revision(50), true) {
+            if let Some(at) = compactor.tick(now, Revision(50), true) {
                 compactor.done(now, at);
                 found.push((tick, at.0));
             }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 #[cfg(doc)]
 use super::Replica;
-use super::{PeerMessage, SnapshotId, TransferReport};
+use super::{PeerMessage, RevisionAges, SnapshotId, TransferReport};
 use crate::auth::Author;
 use crate::entry::{Entry, Record};
 use crate::error::Error;
@@ -265,6 +265,8 @@ pub enum Output {
         /// The majority's state hash.
         theirs: u64,
     },
+    /// Save these ages for [`Replica::with_ages`] at the next start. Losing them only delays automatic compaction.
+    SaveAges(RevisionAges),
     /// A snapshot has replaced the diverged or lost state, so this member serves clients again.
     Repaired,
     /// The cluster has excluded this incarnation, or Raft requires it to start over ([`raft::Output::StartOver`]), for

@@ -46,7 +46,7 @@ use std::io;
 use quorate_core::entry::Recovered;
 use quorate_core::format::wal::Damage;
 use quorate_core::raft::eviction::{EvictedPrefix, StoredLog};
-use quorate_core::replica::{self, Replica};
+use quorate_core::replica::{self, Replica, RevisionAges};
 use quorate_core::store::TooNew;
 use quorate_core::{BootId, Generation, Instant, LogIndex, NodeId, Revision};
 
@@ -106,6 +106,11 @@ pub trait Storage {
 
     /// Stores `stamp` outside the log, for [`Inventory::stamp`]. If that fails, the previous stamp remains.
     fn stamp(&mut self, _stamp: Stamp) {}
+
+    /// Returns the [ages](crate::driver::io::Effects::ages) that the member has saved last, unless they are lost.
+    fn ages(&mut self) -> Option<RevisionAges> {
+        None
+    }
 
     /// Returns whether `--force-new-cluster` is *spent*, so that it must not remove members.
     ///
@@ -383,6 +388,12 @@ fn recover<S: Storage>(
         view.alarms().collect(),
         view.feature_level(),
     );
+    let mut ages = storage.ages();
+    if let Some(ages) = ages.as_mut().filter(|_| options.forces_new_cluster) {
+        // The later revisions may be lost, and new writes then get their numbers.
+        ages.samples.retain(|(revision, _)| *revision <= view.revision());
+    }
+    let replica = replica.with_ages(ages);
     let replica = if is_state_lost { replica.without_state() } else { replica };
     let replica = if options.begins_with_majority { replica.beginning_with_majority() } else { replica };
     removed_peers.extend(replica.removed_peers());

@@ -52,6 +52,7 @@ use crate::telemetry::metrics::certificates::Source;
 use crate::telemetry::spans::Spans;
 use crate::v2::{self, V2};
 
+mod ages;
 mod archived;
 mod configure;
 mod disk_space;
@@ -227,6 +228,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let mut background_tasks = spawn_background_tasks(config, sizing, &server, &directory, disks);
     let rebuild = rebuild::run(member.clone(), Arc::clone(&directory), data_dir.expendable_mark());
     background_tasks.push(task::spawn(rebuild).abort_handle());
+    background_tasks.push(task::spawn(ages::save(Arc::clone(&server), data_dir.ages_file())).abort_handle());
     if let Some(incarnation) = lost_incarnation {
         let waiting = exclusion::wait(member.clone(), Arc::clone(&directory), helper_urls, incarnation);
         background_tasks.push(task::spawn(waiting).abort_handle());

@@ -144,6 +144,7 @@ struct Shared {
     /// Whether the cluster has excluded this incarnation.
     is_excluded: tokio::sync::watch::Receiver<bool>,
     gate: tokio::sync::watch::Receiver<Gate>,
+    ages: tokio::sync::watch::Receiver<Option<replica::RevisionAges>>,
     next_stream: AtomicU64,
     next_request: AtomicU64,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -196,6 +197,7 @@ impl Member {
         let (excluded, is_excluded) = tokio::sync::watch::channel(false);
         let driver = Driver::new(replica).with_quota(quota_bytes, &applier.published().view);
         let (gate_changed, gate) = tokio::sync::watch::channel(driver.gate());
+        let (ages_changed, ages) = tokio::sync::watch::channel(None);
         let mut driver = DriverWorker::new(
             driver,
             epoch,
@@ -203,7 +205,13 @@ impl Member {
             Arc::clone(&observer),
             to_log.clone(),
             to_applier.clone(),
-            StatusSenders { raft: status_changed, is_diverged: diverged, is_excluded: excluded, gate: gate_changed },
+            StatusSenders {
+                raft: status_changed,
+                is_diverged: diverged,
+                is_excluded: excluded,
+                gate: gate_changed,
+                ages: ages_changed,
+            },
         );
         let archive = following.as_ref().map(|following| Arc::clone(&following.archive));
         if let Some(following) = following {
@@ -236,6 +244,7 @@ impl Member {
             is_diverged,
             is_excluded,
             gate,
+            ages,
             next_stream: AtomicU64::new(1),
             next_request: AtomicU64::new(1),
             threads: Mutex::new(Vec::new()),
@@ -411,6 +420,11 @@ impl Member {
     /// Calls `read` with the Raft state, between two turns of the driver.
     pub(crate) fn with_raft<R>(&self, read: impl FnOnce(&raft::Raft) -> R) -> R {
         self.shared.driver.with(|worker| read(worker.driver.replica().raft()))
+    }
+
+    /// Returns a receiver for the ages that the member wants to keep across a restart.
+    pub(crate) fn ages(&self) -> tokio::sync::watch::Receiver<Option<replica::RevisionAges>> {
+        self.shared.ages.clone()
     }
 
     /// Returns whether `alarm` belongs to a rebuild that only makes room.

@@ -7,6 +7,7 @@
 //! <data-dir>/member/wal-owner        the directory that made the link `wal`, so that a copy does not follow it
 //! <data-dir>/member/log-stamp        text: the log's position at the last start or stop (see boot::Stamp)
 //! <data-dir>/member/alone-<stamp>    empty; shows a single member that an older copy has overwritten `log-stamp`
+//! <data-dir>/member/revision-ages    text: how old some revisions are, for automatic compaction
 //! <data-dir>/member/kv/<generation>/ the applied state (see crate::fjall)
 //! <data-dir>/member/kv.damaged-<n>/  an unused applied state, kept for an operator to inspect and remove
 //! <data-dir>/member/expendable/      exists if a rebuild may delete the data to make room, instead of moving it aside
@@ -23,6 +24,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use quorate_core::replica::RevisionAges;
 use quorate_core::{Generation, NodeId};
 use quorate_member::backend::BackendError;
 use quorate_member::boot::{Inventory, Stamp, Storage};
@@ -31,6 +33,7 @@ use quorate_system::memory::Memory;
 use quorate_system::private;
 use tracing::warn;
 
+pub use self::ages::AgesFile;
 use self::choice::check_no_etcd_data;
 pub use self::difference::DifferenceMark;
 pub use self::expendable::ExpendableMark;
@@ -41,6 +44,7 @@ use crate::file_system::{disk_bytes, log_options};
 use crate::fjall::{FjallBackends, Options};
 use crate::format_file::{self, TITLE};
 
+mod ages;
 mod alone;
 pub(crate) mod choice;
 mod difference;
@@ -384,6 +388,10 @@ impl Storage for &DataDir {
 
     fn stamp(&mut self, stamp: Stamp) {
         self.write_stamp(stamp);
+    }
+
+    fn ages(&mut self) -> Option<RevisionAges> {
+        self.ages_file().read()
     }
 
     fn is_force_spent(&mut self) -> io::Result<bool> {

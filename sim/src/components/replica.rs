@@ -43,6 +43,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/failed-snapshot": policy => Plain(snapshots::fail),
     /// Automatic compaction retains the configured history, and at most one interval more.
     "protocol/compaction" => Plain(compaction::retention),
+    /// Automatic compaction continues through frequent restarts, and under a new leader.
+    "protocol/interrupted-compaction" => Plain(compaction::interruptions),
     /// Without room, small writes get a limited part of the margin, and leave enough of it to record a compaction.
     "protocol/small-writes": policy => Plain(margin::small_writes),
     /// Full disks of a learner and of a minority of the voters make no put fail.

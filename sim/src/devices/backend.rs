@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
+use quorate_core::replica::RevisionAges;
 use quorate_core::rng::Rng;
 use quorate_core::rows::{DiskUsage, ROW_KEY_BYTES_MAX, RowWrite, Rows};
 use quorate_core::{Blob, Generation, LogIndex};
@@ -128,6 +129,8 @@ impl GenerationState {
 struct Store {
     generations: BTreeMap<Generation, Shared>,
     stamp: Option<Stamp>,
+    /// They outlast a wipe, as the file of an earlier incarnation may.
+    ages: Option<RevisionAges>,
     is_force_spent: bool,
     rng: Rng,
     flush_batches: u64,
@@ -170,6 +173,7 @@ impl SimBackends {
         Self(Arc::new(Mutex::new(Store {
             generations: BTreeMap::new(),
             stamp: None,
+            ages: None,
             is_force_spent: false,
             rng,
             flush_batches,
@@ -335,6 +339,16 @@ impl SimBackends {
     /// Stores the stamp of the log durably.
     pub(crate) fn set_stamp(&self, stamp: Stamp) {
         lock(&self.0).stamp = Some(stamp);
+    }
+
+    /// Returns the ages that a member has saved last.
+    pub(crate) fn ages(&self) -> Option<RevisionAges> {
+        lock(&self.0).ages.clone()
+    }
+
+    /// Stores the ages of revisions durably.
+    pub(crate) fn set_ages(&self, ages: RevisionAges) {
+        lock(&self.0).ages = Some(ages);
     }
 
     /// Returns whether `--force-new-cluster` is spent.

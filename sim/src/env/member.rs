@@ -101,6 +101,8 @@ pub(crate) struct Process {
     failed_read: Option<io::Error>,
     /// Why the start could not load the stored state.
     pub(crate) load_error: Option<String>,
+    /// The disk on which the member saves the ages of revisions.
+    backends: SimBackends,
     applier: Applier<SimBackends>,
     applier_inputs: VecDeque<applier::Input>,
     applier_effects: applier::io::Effects<SimSnapshot>,
@@ -410,6 +412,9 @@ impl Process {
         }
         actions.removed_peers.append(&mut effects.removed_peers);
         effects.transfers.clear();
+        if let Some(ages) = effects.ages.take() {
+            self.backends.set_ages(ages);
+        }
         actions.malformed += effects.malformed.drain(..).count();
     }
 

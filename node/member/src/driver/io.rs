@@ -8,7 +8,7 @@ use quorate_core::error::Error;
 use quorate_core::format::codec::{self, CodecError};
 use quorate_core::raft::eviction::LogRead;
 use quorate_core::replica::io::{Input, Output, Request, Response};
-use quorate_core::replica::{Replica, TransferReport};
+use quorate_core::replica::{Replica, RevisionAges, TransferReport};
 use quorate_core::store::Members;
 use quorate_core::{NodeId, RequestId, WriteId, raft};
 
@@ -56,6 +56,8 @@ pub struct Effects {
     pub other_cluster: Option<NodeId>,
     /// Reports on snapshot transfers, oldest first.
     pub transfers: Vec<TransferReport>,
+    /// The ages to save for [`Storage::ages`](crate::boot::Storage::ages), if they have changed.
+    pub ages: Option<RevisionAges>,
     /// The new member list, if it changed. Frames go to these members from now on.
     pub members: Option<Arc<Members>>,
     /// Other members that were removed from the cluster. Frames to them will soon stop.
@@ -90,6 +92,7 @@ impl Effects {
             }
             Output::AbandonSnapshot { snapshot } => self.applier.push(applier::Input::AbandonSnapshot(snapshot)),
             Output::Transfer(report) => self.transfers.push(report),
+            Output::SaveAges(ages) => self.ages = Some(ages),
             Output::Respond { id, result } => self.responses.push((id, result)),
             Output::Changed(status) => self.status_changes.push(status),
             Output::Diverged { index, ours, theirs } => self.diverged = Some((index, ours, theirs)),

@@ -27,6 +27,8 @@ pub(super) struct StatusSenders {
     pub(super) is_excluded: watch::Sender<bool>,
     /// Whether clients are served.
     pub(super) gate: watch::Sender<Gate>,
+    /// The ages that the member wants to keep across a restart.
+    pub(super) ages: watch::Sender<Option<replica::RevisionAges>>,
 }
 
 pub(super) struct DriverWorker {
@@ -215,6 +217,9 @@ impl DriverWorker {
         for status in effects.status_changes.drain(..) {
             self.observer.changed(&status);
             self.status.raft.send_replace(status);
+        }
+        if let Some(ages) = effects.ages.take() {
+            self.status.ages.send_replace(Some(ages));
         }
         if let Some(members) = effects.members.take() {
             self.peers.update(&members);

@@ -8,7 +8,7 @@ use quorate_core::parallel::Sequential;
 use quorate_core::raft::eviction::{EvictedPrefix, StoredLog};
 use quorate_core::raft::{Body, Raft};
 use quorate_core::replica::io::{Input, Output, Request, Response};
-use quorate_core::replica::{Config, PeerMessage, Replica, SnapshotId};
+use quorate_core::replica::{Config, PeerMessage, Replica, RevisionAges, SnapshotId};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::Store;
 use quorate_core::{Blob, FeatureLevel, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, Term};
@@ -55,6 +55,8 @@ pub(crate) struct Process {
     pub(crate) may_differ: bool,
     /// All requests so far, each with its answer unless it still waits.
     requests: BTreeMap<RequestId, Option<Result<Response, Error>>>,
+    /// The ages that the member has saved last.
+    ages: Option<RevisionAges>,
     outgoing: BTreeMap<SnapshotId, Snapshot>,
     /// The rows of the snapshot that is being received.
     pub(crate) incoming: MemRows,
@@ -94,6 +96,7 @@ impl Process {
             hash_error: 0,
             may_differ: false,
             requests,
+            ages: None,
             outgoing,
             incoming,
         }
@@ -184,6 +187,7 @@ impl Machine for Process {
                 self.incoming.write(&Vec::from_iter(writes));
                 return Effect::Report(Input::SnapshotWritten { snapshot, sequence, generation: Generation(1) });
             }
+            Output::SaveAges(ages) => self.ages = Some(ages),
             Output::AbandonSnapshot { .. } => self.incoming = MemRows::default(),
             Output::Restore { index, .. } => return Effect::Report(self.restore(index)),
             Output::Respond { id, result } => {
@@ -253,7 +257,8 @@ impl Cluster {
         member.writes.clear();
         member.held.clear();
         member.config.boot_id.0 += 1000;
-        member.replica = adjust(boot(&member.config, &member.log, member.log_memory_bytes, &member.store, now));
+        let replica = boot(&member.config, &member.log, member.log_memory_bytes, &member.store, now);
+        member.replica = adjust(replica.with_ages(member.ages.clone()));
     }
 
     pub(crate) fn ask(&mut self, at: NodeId, request: Request) -> RequestId {

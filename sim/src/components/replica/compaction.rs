@@ -1,10 +1,12 @@
 //! Automatic compaction.
 
+use std::time::Duration;
+
 use quorate_core::Instant;
 use quorate_core::replica::AutoCompaction;
 use quorate_core::rng::Rng;
 
-use super::steps::{ONE, put};
+use super::steps::{ONE, TWO, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::SECOND;
 use crate::components::in_memory::replica::Cluster;
@@ -34,5 +36,29 @@ pub(super) fn retention(rng: &mut Rng) -> Outcome {
     let last = cluster.status(ONE).last;
     cluster.run(interval * tick);
     same!("the last index of an idle store", cluster.status(ONE).last, last);
+    Ok(())
+}
+
+/// Neither frequent restarts nor a member that leads for the first time delay compaction by much.
+pub(super) fn interruptions(rng: &mut Rng) -> Outcome {
+    const TICK: Duration = Duration::from_secs(60);
+    // The store gets one revision per tick. A restart loses up to a sixth of a tick.
+    let (mode, retention, history_max) =
+        one_of(rng, &[(AutoCompaction::revisions(4), 4, 12), (AutoCompaction::Periodic(10 * TICK), 10, 22)]);
+    let size = one_of(rng, &[1, 3]);
+    let mut cluster = Cluster::elect(size, TICK / 7, rng, |_, it| it.auto_compaction = Some(mode));
+    for ticks in 1..=30 {
+        cluster.submit(cluster.leader(), put(1));
+        if size == 1 {
+            cluster.restart(ONE);
+        } else if ticks == 18 {
+            cluster.appoint(TWO)?;
+        }
+        cluster.run(TICK);
+        let view = cluster[ONE].store.view();
+        let history = view.revision().0 - view.compacted().0.max(1);
+        let promised = retention.min(ticks)..=history_max;
+        require!(promised.contains(&history), "{mode:?} retains {history} revisions at tick {ticks} of {size} members");
+    }
     Ok(())
 }

@@ -100,6 +100,10 @@ impl Storage for SimStorage<'_> {
         self.backends.set_stamp(stamp);
     }
 
+    fn ages(&mut self) -> Option<replica::RevisionAges> {
+        self.backends.ages()
+    }
+
     fn is_force_spent(&mut self) -> io::Result<bool> {
         Ok(self.backends.is_force_spent())
     }
@@ -216,6 +220,7 @@ impl Process {
             effects: driver::io::Effects::default(),
             log: LogWriter::new(wal),
             failed_read: None,
+            backends: backends.clone(),
             published: applier.published(),
             applier,
             applier_inputs: VecDeque::new(),
