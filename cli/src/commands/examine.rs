@@ -8,13 +8,14 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join_all, select_ok};
 use quorate_api::etcdserverpb::{self as pb, MemberListRequest, StatusRequest};
+use quorate_api::quorate::upgrade::v1::LevelsRequest;
 pub(super) use quorate_doctor::cluster::Records;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use crate::cause::{Cause, DISK_SPACE, MEMORY, of_failed_call, probe, setup, why_no_reply};
-use crate::client::{Client, Refusal};
+use crate::client::{Client, Refusal, may_pass};
 use crate::doctor::{Answer, Cluster, Examined, Member};
 use crate::failure::{Failure, Result};
 use crate::migration::report::{DIVERGED, HALTED, Report, STALEMATE, fetch_report, fetch_reports};
@@ -286,6 +287,8 @@ async fn examine(client: &Client, endpoint: &str) -> Examination {
     if let Ok(page) = version {
         answer.read_version(&page.text);
     }
+    // With `--listen-client-http-urls`, this port has no `/version`.
+    answer.has_quorate_api = answer.quorate.is_none() && has_quorate_api(&one).await.map_err(|it| refused(&it))?;
     if let Ok((uri, connector)) = one.config().target(endpoint)
         && let limit = one.config().command_timeout.unwrap_or(one.config().dial_timeout)
         && let Ok(Ok(Some(not_after))) = timeout(limit, connector.certificate_expiry(uri)).await
@@ -293,6 +296,16 @@ async fn examine(client: &Client, endpoint: &str) -> Examination {
         answer.certificate_days = Some(expiry::days_left(not_after, expiry::now()));
     }
     Ok((answer.status.header.as_ref().map_or(0, |header| header.member_id), answer))
+}
+
+/// Returns whether the member behind `one` has a gRPC service that etcd lacks.
+async fn has_quorate_api(one: &Client) -> std::result::Result<bool, Status> {
+    match one.levels(LevelsRequest {}).await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(false),
+        Err(status) if may_pass(&status) => Err(status),
+        // Only a server that has the service can deny access to it.
+        _ => Ok(true),
+    }
 }
 
 /// Returns a client with a token from a voter, if a learner of `cluster` would otherwise be asked for a login.

@@ -2,6 +2,7 @@
 //!
 //! The command keeps no state, and each step is safe to repeat, so an interrupted command can simply run again.
 
+mod connection;
 mod obstacle;
 mod steps;
 

@@ -117,7 +117,7 @@ async fn find_sources(client: &Arc<Client>) -> Result<(Vec<Source>, Vec<String>)
         match &member.answer {
             Ok(answer) => {
                 let client = client.at(&answer.endpoint).without_timeout();
-                sources.push(Source { name, client, is_quorate: answer.quorate.is_some(), grace, has_failed: false });
+                sources.push(Source { name, client, is_quorate: answer.runs_quorate(), grace, has_failed: false });
             }
             Err(cause) => unreachable.push(format!("{name} {} (checked only at the start)", cause.problem)),
         }

@@ -113,7 +113,12 @@ pub(super) async fn largest(client: &Client, cluster: &Cluster, program: &str) -
         };
         let sized = |entry: &Entry| format!("{} ({})", name(entry, Style::default()), format_size(bytes(entry)));
         let prefixes = Vec::from_iter(response.prefixes.iter().map(sized)).join(", ");
+        // Leases and the v2 data belong to no prefix, so they are named if they outweigh the largest one.
+        let largest_bytes = response.prefixes.first().or(response.largest_keys.first()).map_or(0, bytes);
+        let other = |name, bytes| (bytes > largest_bytes).then(|| format!("{name} use {}.", format_size(bytes)));
         let notes = [
+            other("Leases", response.lease_bytes),
+            other("The keys and users of the v2 API", response.v2_bytes),
             (!prefixes.is_empty()).then(|| format!("Largest prefixes, with history: {prefixes}.")),
             response.largest_keys.first().map(|key| format!("Largest key, with history: {}.", sized(key))),
             Some(format!("Run \"{program} usage\" for details.")),

@@ -97,3 +97,13 @@ async fn only_root_reclaims_and_a_low_request_limit_does_not_matter() {
     ctl("reclaim --yes --user=root:p", 0);
     assert!(ctl("get k --rev=2 --user=root:p", 1).contains("has been compacted"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_are_named_if_they_fill_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start_with(folder.path(), "unix", &["--quota-backend-bytes=1000".to_owned()]).await;
+    let is_granted = |_: &u32| run(&server.endpoint, &["lease", "grant", "600", "--command-timeout=60s"]).0 == Some(0);
+    assert!((0..20).take_while(is_granted).count() < 20);
+    let output = check(&server.endpoint, "reclaim", 1);
+    assert!(output.contains("too little space was freed") && output.contains(" Leases use "), "{output}");
+}

@@ -84,8 +84,10 @@ pub struct Answer {
     pub clock: Option<(f64, f64)>,
     /// The p99 latency of WAL fsyncs since the member started, in seconds.
     pub sync_seconds: Option<f64>,
-    /// The Quorate version, or `None` for etcd.
+    /// The Quorate version, or `None` for etcd and for an endpoint that serves no HTTP.
     pub quorate: Option<String>,
+    /// Whether the member has shown by gRPC that it runs Quorate. Use [`Answer::runs_quorate`].
+    pub has_quorate_api: bool,
     /// The number of days until the member's certificate expires.
     pub certificate_days: Option<i64>,
 }
@@ -117,6 +119,11 @@ impl Examined {
 }
 
 impl Answer {
+    /// Whether the member runs Quorate, as opposed to etcd.
+    pub fn runs_quorate(&self) -> bool {
+        self.has_quorate_api || self.quorate.is_some()
+    }
+
     /// Takes the disk's latency from `/metrics`, and the quota if the status lacks it.
     pub fn read_metrics(&mut self, page: &Page) {
         self.sync_seconds = quantile(page, "etcd_disk_wal_fsync_duration_seconds", 0.99);
@@ -371,7 +378,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
 /// bytes in use.
 fn quota_percent(answer: &Answer) -> Option<i64> {
     let StatusResponse { db_size, db_size_in_use, db_size_quota, .. } = answer.status;
-    let used = if answer.quorate.is_some() { db_size_in_use } else { db_size };
+    let used = if answer.runs_quorate() { db_size_in_use } else { db_size };
     (db_size_quota > 0).then(|| i64::try_from(i128::from(used) * 100 / i128::from(db_size_quota)).unwrap_or(i64::MAX))
 }
 

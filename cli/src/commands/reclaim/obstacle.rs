@@ -42,6 +42,30 @@ impl Obstacle {
         Self { text, may_pass: false, is_limit: true }
     }
 
+    /// Describes a learner that runs etcd and has outgrown its quota, so that it would raise the alarm at the next put.
+    pub(super) fn of_full_learner(member: &Member) -> Self {
+        let text = format!(
+            "the learner {} has used up its quota, and etcd does not defragment a running learner: remove it, or stop it and \
+             run \"etcdutl defrag\"",
+            member.label()
+        );
+        Self { text, may_pass: false, is_limit: false }
+    }
+
+    /// Describes an `endpoint` that leads to other members besides `member`.
+    pub(super) fn of_balancer(member: &Member, endpoint: &str) -> Self {
+        let text = format!(
+            "{endpoint} does not always lead to {}, so it is probably a load balancer: pass each member's own endpoint",
+            member.label()
+        );
+        Self { text, may_pass: false, is_limit: false }
+    }
+
+    /// Describes a NOSPACE alarm that has been raised again during the test.
+    pub(super) fn of_new_alarm(name: &str) -> Self {
+        Self { text: format!("{name} has raised the NOSPACE alarm again"), may_pass: false, is_limit: true }
+    }
+
     /// Describes the failure of a call, with which `member` was asked to do `what`.
     pub(super) fn of_call(member: &Member, what: &str, status: &Status) -> Self {
         let is_limit = ["database space exceeded", REFUSAL].iter().any(|text| status.message().contains(text));

@@ -14,6 +14,7 @@ use quorate_api::mvccpb::KeyValue;
 use quorate_member::service::usage::SUMMARY;
 use tonic::{Code, Status};
 
+use super::connection::{connect, reaches};
 use super::obstacle::{Attempted, Obstacle, exceeds_prefix_quota};
 use super::say;
 use crate::client::Client;
@@ -36,6 +37,9 @@ const PROBE_BYTES: u64 = 100_000;
 const PROBE_PART: u64 = 10;
 /// The TTL of the lease that tests whether a member grants leases. It matters only if the command is interrupted.
 const PROBE_TTL_SECONDS: i64 = 60;
+
+/// etcd checks its quota when it applies a put, and raises the alarm in the background. The test waits this long for that.
+const ALARM_DELAY: Duration = Duration::from_millis(500);
 
 /// What the command is about to do.
 pub(super) struct Plan {
@@ -64,9 +68,10 @@ impl Steps {
     pub(super) async fn plan(&self) -> Attempted<Plan> {
         let cluster = self.examine().await?;
         let (member, answer) = preferred(&cluster)?;
-        let revision = self.catch_up(member, answer).await?;
+        let client = self.patient(member, answer).await?;
+        let revision = self.catch_up(&client, member).await?;
         let _progress = Progress::endless("measuring the history");
-        let history_bytes = match self.patient(answer).usage(SUMMARY).await {
+        let history_bytes = match client.usage(SUMMARY).await {
             Ok(usage) => Some(usage.total.map_or(0, |total| total.history_bytes)),
             Err(status) if status.code() == Code::Unimplemented => None,
             Err(status) => return Err(Obstacle::of_call(member, "report its usage", &status)),
@@ -95,10 +100,15 @@ impl Steps {
             if wanted(answer) {
                 // A physical compaction waits only for the member that receives the call, even if the call is a repetition.
                 super::repeat(self.long_timeout, || self.compact_at(member, answer, compacted)).await?;
+                let client = super::repeat(self.long_timeout, || self.patient(member, answer)).await?;
                 say(&format!("Defragmenting {}.", member.label()))?;
                 let _progress = Progress::endless("defragmenting");
-                let done = self.patient(answer).defragment(DefragmentRequest {}).await;
+                let done = client.defragment(DefragmentRequest {}).await;
                 done.map_err(|status| Obstacle::of_call(member, "defragment its database", &status))?;
+                // The response names no member, and the client may have reconnected.
+                if !reaches(&client, member).await? {
+                    return Err(Obstacle::of_balancer(member, &client.config().endpoints[0]));
+                }
             }
         }
         Ok(())
@@ -108,8 +118,9 @@ impl Steps {
     pub(super) async fn advance_revision(&self) -> Attempted<i64> {
         let cluster = self.examine().await?;
         let (member, answer) = preferred(&cluster)?;
-        self.check_quota(member, answer, 0).await?;
-        let client = self.at(answer);
+        check_learners(&cluster)?;
+        let client = connect(&self.client, member, answer).await?;
+        self.check_quota(&client, member, answer, 0).await?;
         let write = async {
             disarm(&client).await?;
             // A cluster without room accepts a put for longer if it has a comparison.
@@ -130,20 +141,31 @@ impl Steps {
     /// Checks that every voter has room, and accepts a large put and a lease. Returns the part of the quota that is in use.
     pub(super) async fn probe(&self) -> Attempted<u64> {
         let cluster = self.examine().await?;
-        let mut used_bytes = 0;
+        let (mut used_bytes, mut connected) = (0, Vec::new());
         for (member, answer) in Vec::from_iter(serving(&cluster)) {
-            used_bytes = used_bytes.max(self.check_quota(member, answer, probe_bytes(answer)).await?);
+            let client = connect(&self.client, member, answer).await?;
+            used_bytes = used_bytes.max(self.check_quota(&client, member, answer, probe_bytes(answer)).await?);
+            connected.push((member, answer, client));
         }
         if let Some(obstacle) = voters(&cluster).find_map(Obstacle::of_member) {
             return Err(obstacle);
         }
-        for (member, answer) in Vec::from_iter(serving(&cluster)) {
-            let (client, failed) = (self.at(answer), |what, status| Obstacle::of_call(member, what, &status));
-            disarm(&client).await.map_err(|status| failed("clear the NOSPACE alarm", status))?;
-            try_large_put(&client, probe_bytes(answer)).await.map_err(|status| failed("accept a large put", status))?;
-            try_lease(&client).await.map_err(|status| failed("grant a lease", status))?;
+        check_learners(&cluster)?;
+        let (leader, _, at_leader) = connected.last().ok_or_else(no_voter)?;
+        disarm(at_leader).await.map_err(|status| Obstacle::of_call(leader, "clear the NOSPACE alarm", &status))?;
+        for (member, answer, client) in &connected {
+            let failed = |what, status| Obstacle::of_call(member, what, &status);
+            try_large_put(client, probe_bytes(answer)).await.map_err(|status| failed("accept a large put", status))?;
+            try_lease(client).await.map_err(|status| failed("grant a lease", status))?;
         }
-        Ok(used_bytes)
+        if cluster.answers().any(|answer| !answer.runs_quorate()) {
+            tokio::time::sleep(ALARM_DELAY).await;
+        }
+        let alarmed =
+            alarmed(at_leader).await.map_err(|status| Obstacle::of_call(leader, "list the alarms", &status))?;
+        let Some(&id) = alarmed.first() else { return Ok(used_bytes) };
+        let member = cluster.members.iter().find(|member| member.id == id);
+        Err(Obstacle::of_new_alarm(&member.map_or_else(|| format!("member {id:x}"), Member::label)))
     }
 
     async fn examine(&self) -> Attempted<Cluster> {
@@ -154,14 +176,14 @@ impl Steps {
     }
 
     /// Waits until `member` has applied all acknowledged writes, and returns its revision.
-    async fn catch_up(&self, member: &Member, answer: &Answer) -> Attempted<i64> {
-        let header = current_header(&self.at(answer), self.long_timeout).await;
+    async fn catch_up(&self, client: &Client, member: &Member) -> Attempted<i64> {
+        let header = current_header(client, self.long_timeout).await;
         Ok(header.map_err(|status| Obstacle::of_call(member, "answer a read", &status))?.revision)
     }
 
     async fn compact_at(&self, member: &Member, answer: &Answer, revision: i64) -> Attempted<()> {
         let _progress = Progress::endless("compacting the history");
-        match self.patient(answer).compact(CompactionRequest { revision, physical: true }).await {
+        match self.patient(member, answer).await?.compact(CompactionRequest { revision, physical: true }).await {
             Err(status) if !status.message().ends_with("required revision has been compacted") => {
                 Err(Obstacle::of_call(member, "finish the compaction", &status))
             }
@@ -171,9 +193,9 @@ impl Steps {
 
     /// Returns the part of the quota that is in use. Fails if a value of `bytes` does not fit, because an attempt to put it
     /// would raise the NOSPACE alarm.
-    async fn check_quota(&self, member: &Member, answer: &Answer, bytes: u64) -> Attempted<u64> {
-        self.catch_up(member, answer).await?;
-        let status = self.at(answer).status(StatusRequest {}).await;
+    async fn check_quota(&self, client: &Client, member: &Member, answer: &Answer, bytes: u64) -> Attempted<u64> {
+        self.catch_up(client, member).await?;
+        let status = client.status(StatusRequest {}).await;
         let status = status.map_err(|status| Obstacle::of_call(member, "report its status", &status))?;
         let mut current = answer.clone();
         (current.status.db_size, current.status.db_size_in_use) = (status.db_size, status.db_size_in_use);
@@ -183,13 +205,17 @@ impl Steps {
         }
     }
 
-    fn at(&self, answer: &Answer) -> Client {
-        self.client.at(&answer.endpoint)
+    /// Connects to `member` for the calls whose duration grows with the store.
+    async fn patient(&self, member: &Member, answer: &Answer) -> Attempted<Client> {
+        Ok(connect(&self.client, member, answer).await?.with_timeout(Some(self.long_timeout)))
     }
+}
 
-    fn patient(&self, answer: &Answer) -> Client {
-        self.at(answer).with_timeout(Some(self.long_timeout))
-    }
+/// Fails if a learner would raise the alarm. Unlike Quorate, etcd checks its quota on every member that applies a put.
+fn check_learners(cluster: &Cluster) -> Attempted<()> {
+    let is_full = |answer: &Answer| !answer.runs_quorate() && lacks_quota_for_probe(answer);
+    let full = cluster.members.iter().find(|member| member.is_learner && member.answer.as_ref().is_ok_and(is_full));
+    full.map_or(Ok(()), |member| Err(Obstacle::of_full_learner(member)))
 }
 
 fn is_at_limit(cluster: &Cluster) -> bool {
@@ -218,12 +244,16 @@ fn serving(cluster: &Cluster) -> std::vec::IntoIter<(&Member, &Answer)> {
 }
 
 fn etcd_members(cluster: &Cluster) -> impl Iterator<Item = (&Member, &Answer)> {
-    serving(cluster).filter(|(_, answer)| answer.quorate.is_none())
+    serving(cluster).filter(|(_, answer)| !answer.runs_quorate())
 }
 
 /// Returns the leader, or another voter if the leader has not responded.
 fn preferred(cluster: &Cluster) -> Attempted<(&Member, &Answer)> {
-    serving(cluster).next_back().ok_or_else(|| Obstacle::passing("no voter responds".to_owned()))
+    serving(cluster).next_back().ok_or_else(no_voter)
+}
+
+fn no_voter() -> Obstacle {
+    Obstacle::passing("no voter responds".to_owned())
 }
 
 /// Returns the member's quota, unless that is unknown or turned off.
@@ -233,7 +263,7 @@ fn quota_bytes(answer: &Answer) -> Option<u64> {
 
 /// Returns the size that counts towards the quota. In etcd, that includes the free pages of its file.
 fn used_bytes(answer: &Answer) -> u64 {
-    let bytes = if answer.quorate.is_some() { answer.status.db_size_in_use } else { answer.status.db_size };
+    let bytes = if answer.runs_quorate() { answer.status.db_size_in_use } else { answer.status.db_size };
     bytes.try_into().unwrap_or(0)
 }
 
@@ -249,13 +279,17 @@ pub(super) fn lacks_quota_for_probe(answer: &Answer) -> bool {
     lacks_quota(answer, probe_bytes(answer))
 }
 
+/// Returns the IDs of the members that have a NOSPACE alarm.
+async fn alarmed(client: &Client) -> Result<Vec<u64>, Status> {
+    let alarms = client.alarm(AlarmRequest::default()).await?.alarms;
+    Ok(alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Nospace).map(|alarm| alarm.member_id).collect())
+}
+
 /// Clears the NOSPACE alarms, and leaves all others active.
 async fn disarm(client: &Client) -> Result<(), Status> {
-    for alarm in client.alarm(AlarmRequest::default()).await?.alarms {
-        if alarm.alarm() == AlarmType::Nospace {
-            let action = AlarmAction::Deactivate.into();
-            client.alarm(AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm }).await?;
-        }
+    for member_id in alarmed(client).await? {
+        let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());
+        client.alarm(AlarmRequest { action, member_id, alarm }).await?;
     }
     Ok(())
 }
