@@ -25,6 +25,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
 
 use self::client::Client;
+use self::creation::ProbeId;
 use self::feed::{Feed, FeedId, Range};
 use self::leader::LeaderMonitor;
 use self::timers::{Timer, Timers};
@@ -132,7 +133,7 @@ pub struct Connect {
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
     Feed(FeedId),
-    Probe(ClientId),
+    Probe(ProbeId),
     LeaderMonitor,
 }
 
@@ -220,7 +221,7 @@ impl Watches {
             Input::Response(upstream, response) => self.response(upstream, response),
             Input::Ended(upstream, status) => match self.upstreams.remove(&upstream) {
                 Some(Purpose::Feed(feed)) => self.feed_ended(feed, status),
-                Some(Purpose::Probe(client)) => self.probe_ended(client, status),
+                Some(Purpose::Probe(probe)) => self.probe_ended(probe, status),
                 Some(Purpose::LeaderMonitor) => self.monitor_failed(Some(&status)),
                 None => {}
             },
@@ -248,7 +249,7 @@ impl Watches {
         }
         match purpose {
             Purpose::Feed(feed) => self.feed_response(feed, response),
-            Purpose::Probe(client) => self.probe_answered(client, response),
+            Purpose::Probe(probe) => self.probe_answered(probe, response),
             Purpose::LeaderMonitor => {}
         }
     }
@@ -257,7 +258,7 @@ impl Watches {
         while let Some(timer) = self.timers.pop_due(self.now) {
             match timer {
                 Timer::Feed(feed) => self.feed_timer(feed),
-                Timer::Probe(client) => self.probe(client),
+                Timer::Probe(probe) => self.probe(probe),
                 Timer::Progress(client) => self.progress_timer(client),
                 Timer::Resume(client) => self.resume_watchers(client),
                 Timer::LeaderMonitor => self.monitor_timer(),
@@ -298,7 +299,10 @@ impl Watches {
                 assert!(feed.watchers.contains(&(id, watch_id)), "{feed:?} lacks watcher {watch_id} of {id:?}");
                 assert!(feed.next <= watcher.complete + 1, "{feed:?} is ahead of {watcher:?}");
             }
-            assert_eq!(client.creation.is_some(), self.timers.is_set(Timer::Probe(id)), "{client:?}");
+            for (&number, creation) in &client.creations {
+                assert_eq!(creation.answer.is_none(), self.timers.is_set(Timer::Probe((id, number))), "{client:?}");
+            }
+            assert!(client.postponed.is_none() || !client.creations.is_empty(), "{client:?}");
             assert_eq!(client.round.is_some(), self.timers.is_set(Timer::Progress(id)), "{client:?}");
         }
         for (&id, feed) in &self.feeds {
@@ -307,7 +311,8 @@ impl Watches {
         assert_eq!(attached, self.attached);
         assert_eq!(attached, self.feeds.values().map(|feed| feed.watchers.len() as u64).sum::<u64>());
         assert_eq!(self.feeds.len(), self.feeds_by_range.values().map(BTreeSet::len).sum::<usize>());
-        assert!(self.upstreams.len() <= self.feeds.len() + self.clients.len() + 1, "{:?}", self.upstreams);
+        let probes: usize = self.clients.values().map(|client| client.creations.len()).sum();
+        assert!(self.upstreams.len() <= self.feeds.len() + probes + 1, "{:?}", self.upstreams);
     }
 }
 

@@ -25,6 +25,9 @@ use crate::status::Status;
 /// the proxy sends the watcher a notification after this long.
 const FILTERED_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The most create requests of one client that wait for members at the same time.
+const CREATIONS_MAX: usize = 128;
+
 /// While memory is short, a client is paused at its usual limit divided by this number.
 const SHORT_PART: u64 = 16;
 
@@ -40,8 +43,10 @@ pub(super) struct Client {
     pub(super) watchers: BTreeMap<i64, Watcher>,
     /// The next ID to try for a watcher whose request names none.
     pub(super) next_id: i64,
-    /// The create request that waits for a member. No other request is read until it is answered.
-    pub(super) creation: Option<Creation>,
+    /// The unanswered create requests, by the numbers of their probes, which follow the order of the requests.
+    pub(super) creations: BTreeMap<u64, Creation>,
+    /// A cancel or progress request that waits for the creations before it. No request is read until it is handled.
+    pub(super) postponed: Option<RequestUnion>,
     /// The progress request that is being answered.
     pub(super) round: Option<Round>,
     /// The driver was asked for the next request.
@@ -137,16 +142,19 @@ impl Watches {
         for (watch_id, watcher) in client.watchers {
             self.leave_feed(watcher.feed, (id, watch_id));
         }
-        self.disconnect(client.creation.and_then(|creation| creation.upstream));
-        self.timers.cancel(Timer::Probe(id));
+        for (number, creation) in client.creations {
+            self.disconnect(creation.upstream);
+            self.timers.cancel(Timer::Probe((id, number)));
+        }
         self.timers.cancel(Timer::Progress(id));
         self.timers.cancel(Timer::Resume(id));
     }
 
-    /// Asks for the client's next request, if the previous one is done and the reply would have room.
+    /// Asks for the client's next request, if it could begin and its reply would have room.
     pub(super) fn read_request(&mut self, id: ClientId) {
         let client = self.client(id);
-        if !client.is_reading && !client.is_full && client.creation.is_none() {
+        if !client.is_reading && !client.is_full && client.postponed.is_none() && client.creations.len() < CREATIONS_MAX
+        {
             client.is_reading = true;
             self.out.push(Output::ReadRequest(id));
         }
@@ -157,12 +165,21 @@ impl Watches {
         assert!(std::mem::take(&mut client.is_reading), "no request of {id:?} was asked for");
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.begin_creation(id, create, newest),
+            other => client.postponed = other,
+        }
+        self.continue_requests(id);
+    }
+
+    /// Handles the postponed request, unless creations precede it, and asks for the next request.
+    pub(super) fn continue_requests(&mut self, id: ClientId) {
+        let client = self.client(id);
+        match client.postponed.take_if(|_| client.creations.is_empty()) {
             Some(RequestUnion::CancelRequest(cancel)) if client.watchers.contains_key(&cancel.watch_id) => {
                 self.cancel((id, cancel.watch_id), Some(self.newest), 0);
             }
             Some(RequestUnion::ProgressRequest(_)) => self.request_progress(id),
-            // Members ignore these, too.
-            Some(RequestUnion::CancelRequest(_)) | None => {}
+            // Members also ignore a request to cancel an unknown watcher.
+            _ => {}
         }
         self.read_request(id);
     }

@@ -1,4 +1,6 @@
 //! Creates watchers. For each one, a probe with the client's token asks a member whether the client may watch the keys.
+//!
+//! The probes of one client overlap, and their answers take effect in the order of the requests.
 
 use std::time::Duration;
 
@@ -19,7 +21,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// example to a backup.
 const STALE_ANSWERS_MAX: u32 = 8;
 
-/// A create request that waits for a member.
+/// The probes for one create request: its client, and a number that grows with each request.
+pub(super) type ProbeId = (ClientId, u64);
+
+/// A create request that waits for a member, or for an earlier create request.
 #[derive(Debug)]
 pub(super) struct Creation {
     request: pb::WatchCreateRequest,
@@ -27,7 +32,8 @@ pub(super) struct Creation {
     /// The client may have seen this revision already, so a watcher "from now on" should start after it.
     newest: i64,
     pub(super) upstream: Option<UpstreamId>,
-    first_turn: u64,
+    /// The member's decision, once there is one.
+    pub(super) answer: Option<pb::WatchResponse>,
     probes: u32,
     stale_answers: u32,
 }
@@ -48,31 +54,32 @@ impl Client {
 impl Watches {
     pub(super) fn begin_creation(&mut self, id: ClientId, request: pb::WatchCreateRequest, newest: i64) {
         self.last_probe += 1;
-        let token = self.client(id).token.clone();
-        self.client(id).creation = Some(Creation {
+        let (number, token) = (self.last_probe, self.client(id).token.clone());
+        let creation = Creation {
             range: Range::new(&self.config.namespace, &request, token),
             request,
             newest: newest.max(self.newest.revision),
             upstream: None,
-            first_turn: self.last_probe,
+            answer: None,
             probes: 0,
             stale_answers: 0,
-        });
-        self.probe(id);
+        };
+        self.client(id).creations.insert(number, creation);
+        self.probe((id, number));
     }
 
-    fn creation(&mut self, id: ClientId) -> &mut Creation {
-        self.client(id).creation.as_mut().expect("probes end with their creation")
+    fn creation(&mut self, (client, number): ProbeId) -> &mut Creation {
+        self.client(client).creations.get_mut(&number).expect("probes end with their creation")
     }
 
-    /// Sends a probe to the next member, and returns up on the previous probe.
-    pub(super) fn probe(&mut self, id: ClientId) {
-        let token = self.client(id).token.clone();
+    /// Sends a probe to the next member, and gives up on the previous probe.
+    pub(super) fn probe(&mut self, id: ProbeId) {
+        let token = self.client(id.0).token.clone();
         let creation = self.creation(id);
         creation.probes += 1;
         // A negative revision is passed on, so that the member refuses it.
         let start = if creation.request.start_revision < 0 { creation.request.start_revision } else { NEVER };
-        let (turn, create) = (creation.first_turn + u64::from(creation.probes), creation.range.request(start));
+        let (turn, create) = (id.1 + u64::from(creation.probes), creation.range.request(start));
         let (previous, timeout) = (creation.upstream, PROBE_TIMEOUT * creation.probes.min(5));
         self.disconnect(previous);
         let upstream = self.connect(Purpose::Probe(id), Connect { turn, token, requires_leader: false, create });
@@ -80,16 +87,16 @@ impl Watches {
         self.timers.set(Timer::Probe(id), self.now + timeout);
     }
 
-    pub(super) fn probe_ended(&mut self, id: ClientId, status: Status) {
-        if is_permanent(&status) { self.end_client(id, status) } else { self.probe_later(id) }
+    pub(super) fn probe_ended(&mut self, id: ProbeId, status: Status) {
+        if is_permanent(&status) { self.end_client(id.0, status) } else { self.probe_later(id) }
     }
 
-    fn probe_later(&mut self, id: ClientId) {
+    fn probe_later(&mut self, id: ProbeId) {
         let pause = backoff(self.creation(id).probes);
         self.timers.set(Timer::Probe(id), self.now + pause);
     }
 
-    pub(super) fn probe_answered(&mut self, id: ClientId, answer: pb::WatchResponse) {
+    pub(super) fn probe_answered(&mut self, id: ProbeId, answer: pb::WatchResponse) {
         let upstream = self.creation(id).upstream.take();
         self.disconnect(upstream);
         if is_undecided(&answer) {
@@ -106,7 +113,18 @@ impl Watches {
             self.newest = header;
         }
         self.timers.cancel(Timer::Probe(id));
-        let Creation { request, range, .. } = self.client(id).creation.take().expect("it was just used");
+        self.creation(id).answer = Some(answer);
+        while let Some(first) = self.client(id.0).creations.first_entry().filter(|it| it.get().answer.is_some()) {
+            let creation = first.remove();
+            self.finish_creation(id.0, creation);
+        }
+        self.continue_requests(id.0);
+    }
+
+    /// Creates or refuses a watcher, as its member has decided.
+    fn finish_creation(&mut self, id: ClientId, Creation { request, range, answer, .. }: Creation) {
+        let answer = answer.expect("only answered creations are finished");
+        let header = answer.header.unwrap_or_default();
         let created = WatchReply { header: Some(header), created: true, ..WatchReply::default() };
         let watch_id = match answer.canceled {
             true => Err(answer.cancel_reason),
@@ -127,6 +145,5 @@ impl Watches {
                 self.reply(id, WatchReply { watch_id: WHOLE_STREAM, canceled: true, cancel_reason, ..created });
             }
         }
-        self.read_request(id);
     }
 }

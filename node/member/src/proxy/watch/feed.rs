@@ -25,7 +25,7 @@ use crate::status::{Code, Status};
 
 /// The time between two progress requests of a feed. It grows by as much for each [`POLLS_PER_INTERVAL`] feeds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const POLLS_PER_INTERVAL: usize = 1_000;
+const POLLS_PER_INTERVAL: usize = 100;
 
 /// A feed leaves its member after this many polls without a response. The number doubles each time, because a member
 /// is also silent while it searches a long history.
@@ -229,9 +229,11 @@ impl Watches {
         self.timers.set(Timer::Feed(id), self.now + pause);
     }
 
+    /// Sets the feed's timer to a multiple of [`POLL_INTERVAL`], so that the polls of many feeds share one wake-up.
     fn poll_later(&mut self, id: FeedId) {
-        let intervals = u32::try_from(1 + self.feeds.len() / POLLS_PER_INTERVAL).unwrap_or(u32::MAX);
-        self.timers.set(Timer::Feed(id), self.now + POLL_INTERVAL * intervals);
+        let elapsed = self.now.since(Instant(0)).as_secs() / POLL_INTERVAL.as_secs();
+        let due = elapsed + 1 + (self.feeds.len() / POLLS_PER_INTERVAL) as u64;
+        self.timers.set(Timer::Feed(id), Instant(0) + Duration::from_secs(due * POLL_INTERVAL.as_secs()));
     }
 
     /// Sends a progress request to the feed's member, if that has created the watch.

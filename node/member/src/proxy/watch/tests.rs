@@ -388,3 +388,34 @@ fn unknown_watchers_and_upstreams_are_ignored() {
     it.send(feed, events(&[6]));
     it.expect(&["2/0 [6]"]);
 }
+
+#[test]
+fn the_creations_of_a_client_overlap_and_take_effect_in_order() {
+    let mut it = Scenario::new();
+    let [a, b, c] = ["a", "b", "c"].map(|key| {
+        it.ask_to_create(2, key, 0);
+        it.last().0
+    });
+    it.request(2, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 1 }));
+    it.send(c, created(7));
+    it.send(b, pb::WatchResponse { canceled: true, cancel_reason: "denied".into(), ..created(5) });
+    it.expect(&[]);
+    it.send(a, created(6));
+    it.expect(&["2/0 created 6", "2/-1 canceled 0", "2/1 created 7", "2/1 canceled 0"]);
+    it.ask_to_create(2, "d", 0);
+    it.ask_to_create(2, "e", 0);
+    it.step(Input::Close(ClientId(2)));
+    it.wait(10_000);
+    assert_eq!(it.upstreams.len(), 0);
+}
+
+#[test]
+fn idle_feeds_share_their_wake_ups() {
+    let mut it = Scenario::new();
+    for key in ["a", "b", "c"] {
+        it.wait(100);
+        it.create(2, key, 0, 5);
+    }
+    it.wait(700);
+    assert_eq!(it.watches.deadline(), Instant(0) + Duration::from_secs(2));
+}

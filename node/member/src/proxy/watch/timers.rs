@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::Instant;
 
 use super::ClientId;
+use super::creation::ProbeId;
 use super::feed::FeedId;
 
 /// The owner of a timer. Each owner has at most one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     Feed(FeedId),
-    Probe(ClientId),
+    Probe(ProbeId),
     Progress(ClientId),
     Resume(ClientId),
     LeaderMonitor,
