@@ -1,5 +1,6 @@
 //! The proxies in front of real members: `gateway` and `grpc-proxy`.
 
+mod distance;
 mod guarantees;
 mod namespace;
 
@@ -38,6 +39,10 @@ impl Proxy {
     /// Starts `command` in front of `nodes`, and waits until it says `ready`.
     pub(crate) fn start(folder: &Path, command: &str, ready: &str, nodes: &[Node], flags: &[&str]) -> Self {
         let endpoints: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
+        Self::start_at(folder, command, ready, &endpoints, flags)
+    }
+
+    fn start_at(folder: &Path, command: &str, ready: &str, endpoints: &[String], flags: &[&str]) -> Self {
         let port = free_port();
         let log = folder.join(format!("{command}-{port}.log"));
         let address = format!("127.0.0.1:{port}");

@@ -1,10 +1,14 @@
-//! Lease keep-alives. Keep-alives for the same lease that arrive while a request is in flight share the next request.
+//! Lease keep-alives.
+//!
+//! A client renews all of its leases on one stream, so the keep-alives that have arrived on it go to a member together.
+//! A single keep-alive shares its request with the other clients that are waiting to renew the same lease.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_member::client::Kind;
@@ -20,6 +24,12 @@ use super::unary::{Caller, unary};
 use super::upstream::Attempt;
 use crate::grpc::messages;
 use crate::task;
+
+/// The most keep-alives of one client that are in flight.
+const BATCH_MAX: usize = 4096;
+
+/// This many replies may wait for a client, so that they can share a write to its connection.
+const UNSENT_MAX: usize = 128;
 
 type Answer = Result<pb::LeaseKeepAliveResponse, Status>;
 
@@ -37,7 +47,7 @@ pub(super) async fn serve(State(proxy): State<Arc<Proxy>>, request: Request) -> 
     let codec = ProstCodec::<pb::LeaseKeepAliveResponse, pb::LeaseKeepAliveRequest>::default();
     let mut grpc = messages(codec, MESSAGE_BYTES_MAX, request.headers());
     let open = tower::service_fn(|request: tonic::Request<Streaming<pb::LeaseKeepAliveRequest>>| {
-        let (replies, stream) = mpsc::channel(4);
+        let (replies, stream) = mpsc::channel(UNSENT_MAX);
         let (metadata, _, requests) = request.into_parts();
         let proxy = Arc::clone(&proxy);
         task::spawn(async move {
@@ -58,13 +68,38 @@ impl Proxy {
     async fn serve_keep_alives(
         self: &Arc<Self>,
         metadata: &MetadataMap,
-        mut requests: Streaming<pb::LeaseKeepAliveRequest>,
+        requests: Streaming<pb::LeaseKeepAliveRequest>,
         replies: &mpsc::Sender<Answer>,
     ) -> Result<(), Status> {
-        while let Some(request) = requests.message().await? {
-            let reply = self.keep_alive(metadata, request.id).await?;
-            if replies.send(Ok(reply)).await.is_err() {
-                break;
+        let mut batches = requests.ready_chunks(BATCH_MAX);
+        while let Some(batch) = batches.next().await {
+            let ids = Vec::from_iter(batch.iter().map_while(|request| Some(request.as_ref().ok()?.id)));
+            match ids[..] {
+                [id] => send(replies, self.keep_alive(metadata, id).await?).await?,
+                _ => self.keep_all_alive(metadata, &ids, replies).await?,
+            }
+            batch.into_iter().try_for_each(|request| request.map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// Renews the leases `ids`. Each reply is passed on at once, because clients count the TTL from its arrival.
+    async fn keep_all_alive(
+        &self,
+        metadata: &MetadataMap,
+        mut ids: &[i64],
+        replies: &mpsc::Sender<Answer>,
+    ) -> Result<(), Status> {
+        while !ids.is_empty() {
+            let (first, mut rest) = self.ask_to_keep_alive(metadata, ids).await?;
+            send(replies, first).await?;
+            ids = &ids[1..];
+            // If the stream fails, the next one begins with the unanswered lease, and reports an error that persists.
+            while !ids.is_empty()
+                && let Ok(Some(reply)) = rest.message().await
+            {
+                send(replies, reply).await?;
+                ids = &ids[1..];
             }
         }
         Ok(())
@@ -104,18 +139,26 @@ impl Proxy {
                     _ => return drop(waiting.remove(&key)),
                 }
             };
-            let answer = self.ask_to_keep_alive(metadata, key.0).await;
+            let answer = self.ask_to_keep_alive(metadata, &[key.0]).await.map(|(reply, _)| reply);
             for client in clients {
                 let _ = client.send(answer.clone()); // It may have gone.
             }
         }
     }
 
-    async fn ask_to_keep_alive(&self, metadata: &MetadataMap, id: i64) -> Answer {
+    /// Sends keep-alives for `ids` on a new stream. Returns the first reply, and the stream with the others.
+    async fn ask_to_keep_alive(
+        &self,
+        metadata: &MetadataMap,
+        ids: &[i64],
+    ) -> Result<(pb::LeaseKeepAliveResponse, Streaming<pb::LeaseKeepAliveResponse>), Status> {
         let ask = |member| async move {
-            let request = onward(metadata, tokio_stream::once(pb::LeaseKeepAliveRequest { id }));
+            let requests = Vec::from_iter(ids.iter().map(|&id| pb::LeaseKeepAliveRequest { id }));
+            // `tokio_stream::iter` would yield after every few requests, and so split them into many small frames.
+            let request = onward(metadata, futures_util::stream::iter(requests));
             let mut replies = self.lease(member).lease_keep_alive(request).await?.into_inner();
-            replies.message().await?.ok_or_else(|| Status::unavailable("the member closed the stream"))
+            let first = replies.message().await?.ok_or_else(|| Status::unavailable("the member closed the stream"))?;
+            Ok((first, replies))
         };
         self.upstream.call(Kind::Renewal, ask).await
     }
@@ -123,6 +166,10 @@ impl Proxy {
     pub(super) fn lease(&self, member: Attempt) -> LeaseClient<Attempt> {
         LeaseClient::new(member).max_decoding_message_size(self.recv_bytes_max)
     }
+}
+
+async fn send(replies: &mpsc::Sender<Answer>, reply: pb::LeaseKeepAliveResponse) -> Result<(), Status> {
+    replies.send(Ok(reply)).await.map_err(|_| Status::cancelled("the client has closed the stream"))
 }
 
 /// Serves `LeaseTimeToLive`, translating the lease's keys into the proxy's namespace.
