@@ -5,7 +5,7 @@
 //!   [`AGE_MAX`] at the latest.
 //! - Ranges at a given revision are never cached, because the proxy does not learn of every compaction.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,8 +36,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(1);
 pub struct Cache {
     /// Serializable reads never show an older revision than an earlier reply of this proxy.
     is_ordered: bool,
-    /// The replies by their encoded request.
-    entries: BTreeMap<Vec<u8>, Entry>,
+    entries: BTreeMap<Name, Entry>,
     bytes: usize,
     /// The limit on `bytes`, if it is not [`BYTES_MAX`].
     bytes_max: Option<usize>,
@@ -49,9 +48,23 @@ pub struct Cache {
     unsettled_since: Option<Instant>,
 }
 
+/// Identifies a cached reply. The replies for single keys come first and in key order, so a write finds them without a scan.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    is_range: bool,
+    key: Bytes,
+    /// The encoded request.
+    request: Vec<u8>,
+}
+
+impl Name {
+    fn of(request: &pb::RangeRequest) -> Self {
+        Self { is_range: !request.range_end.is_empty(), key: request.key.clone(), request: request.encode_to_vec() }
+    }
+}
+
 #[derive(Debug)]
 struct Entry {
-    key: Bytes,
     range_end: Bytes,
     reply: pb::RangeResponse,
     bytes: usize,
@@ -169,7 +182,7 @@ impl Cache {
         };
         if request.serializable
             && token.is_none()
-            && let Some(entry) = self.entries.get(&request.encode_to_vec()).filter(is_usable)
+            && let Some(entry) = self.entries.get(&Name::of(&request)).filter(is_usable)
         {
             return Lookup::Hit(entry.reply.clone());
         }
@@ -203,14 +216,11 @@ impl Cache {
         let bytes = reply.encoded_len() + request.encoded_len();
         // A linearizable reply serves serializable requests, too.
         request.serializable = true;
-        let key = request.encode_to_vec();
-        if let Some(old) = self.entries.get(&key) {
-            if revision(&old.reply) > revision(reply) {
-                return;
-            }
-            self.bytes -= old.bytes;
-            self.entries.remove(&key);
+        let name = Name::of(&request);
+        if self.entries.get(&name).is_some_and(|old| revision(&old.reply) > revision(reply)) {
+            return;
         }
+        self.remove(&name);
         let bytes_max = self.bytes_max.unwrap_or(BYTES_MAX);
         if bytes > bytes_max / 16 {
             return;
@@ -220,8 +230,7 @@ impl Cache {
             self.remove_older_half();
         }
         self.bytes += bytes;
-        let entry = Entry { key: request.key, range_end: request.range_end, reply: reply.clone(), bytes, asked_at };
-        self.entries.insert(key, entry);
+        self.entries.insert(name, Entry { range_end: request.range_end, reply: reply.clone(), bytes, asked_at });
     }
 
     /// Removes the replies that `change` may have outdated. Call this when its call ends, before the client is answered.
@@ -234,8 +243,7 @@ impl Cache {
             self.unsettled_since = Some(now);
         }
         match change {
-            Change::Ranges(ranges) => self
-                .remove_if(|entry| ranges.iter().any(|(key, end)| overlap((&entry.key, &entry.range_end), (key, end)))),
+            Change::Ranges(ranges) => self.remove_overlapping(ranges),
             Change::AnyKey | Change::Permissions => self.remove_if(|_| true),
         }
     }
@@ -250,6 +258,29 @@ impl Cache {
     #[must_use]
     pub fn replies(&self) -> usize {
         self.entries.len()
+    }
+
+    fn remove(&mut self, name: &Name) {
+        self.bytes -= self.entries.remove(name).map_or(0, |entry| entry.bytes);
+    }
+
+    /// Removes the replies that may have a key in one of the `changed` ranges.
+    fn remove_overlapping(&mut self, changed: &[(Bytes, Bytes)]) {
+        let mut outdated = BTreeSet::new();
+        for (key, end) in changed {
+            let from_key = self.entries.range(Name { key: key.clone(), ..Name::default() }..).map(|(name, _)| name);
+            outdated.extend(from_key.take_while(|it| !it.is_range && overlap((&it.key, &[]), (key, end))).cloned());
+        }
+        let (mut keys, ranges): (Vec<_>, Vec<_>) = changed.iter().partition(|(_, end)| end.is_empty());
+        keys.sort_unstable();
+        for (name, entry) in self.entries.range(Name { is_range: true, ..Name::default() }..) {
+            let nearest_key = keys.get(keys.partition_point(|(key, _)| *key < name.key));
+            let mut candidates = nearest_key.into_iter().chain(&ranges);
+            if candidates.any(|(key, end)| overlap((&name.key, &entry.range_end), (key, end))) {
+                outdated.insert(name.clone());
+            }
+        }
+        outdated.iter().for_each(|name| self.remove(name));
     }
 
     fn remove_if(&mut self, condition: impl Fn(&Entry) -> bool) {

@@ -72,6 +72,23 @@ fn a_write_removes_what_it_may_have_changed() {
 }
 
 #[test]
+fn a_transaction_removes_exactly_the_replies_that_overlap_one_of_its_ranges() {
+    let ends = ["", "\0", "a", "b", "c", "d"];
+    let ranges = Vec::from_iter(["a", "b", "bb", "c"].into_iter().flat_map(|key| ends.map(|end| (key, end))));
+    let bytes = |(key, end): (&'static str, &'static str)| (key.as_bytes(), end.as_bytes());
+    for changed in ranges.iter().flat_map(|first| ranges.iter().map(move |second| [*first, *second])) {
+        let mut cache = Cache::default();
+        ranges.iter().for_each(|(key, end)| cache.fill(0, request(key, end), 5));
+        cache.changed(at(0), &Change::Ranges(changed.map(|(key, end)| (key.into(), end.into())).into()), Some(6));
+        for &(key, end) in &ranges {
+            let is_outdated = changed.iter().any(|range| overlap(bytes((key, end)), bytes(*range)));
+            assert_eq!(cache.hit(0, request(key, end)).is_none(), is_outdated, "{key:?}..{end:?} after {changed:?}");
+        }
+        assert_eq!(cache.bytes, cache.entries.values().map(|entry| entry.bytes).sum::<usize>());
+    }
+}
+
+#[test]
 fn only_recent_replies_about_the_latest_revision_serve_serializable_reads_without_a_token() {
     let mut cache = Cache::default();
     cache.fill(0, linearizable("a"), 5);
