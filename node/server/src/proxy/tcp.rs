@@ -8,16 +8,17 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::try_join;
 use quorate_client::Pool;
 use quorate_etcd::go;
 use quorate_etcd::pflag::Args;
 use quorate_member::client::{Call, Kind, Mode};
 use quorate_system::net::{self, Dialer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use tokio_util::io::InspectReader;
 use tracing::{info, warn};
 
 use self::probe::Prober;
@@ -128,24 +129,45 @@ async fn forward(mut client: TcpStream, endpoints: &Arc<Endpoints>, retry_delay:
 }
 
 /// Copies bytes in both directions, until either side closes its connection or the member is abandoned.
-async fn relay(mut client: TcpStream, member: TcpStream, endpoints: &Endpoints, endpoint: usize) {
+async fn relay(mut client: TcpStream, mut member: TcpStream, endpoints: &Endpoints, endpoint: usize) {
     /// This many bytes from the member count as the progress of a download. Errors and pings do not add up to it.
     const DOWNLOAD_BYTES: usize = 64 << 10;
     let (progress, mut received) = (Notify::new(), 0);
-    let mut member = InspectReader::new(member, |bytes: &[u8]| {
-        received += bytes.len();
+    let count = |bytes| {
+        received += bytes;
         if received >= DOWNLOAD_BYTES {
             received = 0;
             progress.notify_one();
         }
-    });
-    let mut copying = std::pin::pin!(tokio::io::copy_bidirectional(&mut client, &mut member));
+    };
+    let ((from_client, to_client), (from_member, to_member)) = (client.split(), member.split());
+    let mut copying = std::pin::pin!(try_join(copy(from_client, to_member, drop), copy(from_member, to_client, count)));
     loop {
         tokio::select! {
             _ = &mut copying => return,
             () = endpoints.abandoned(endpoint) => return,
             () = progress.notified() => {}
         }
+    }
+}
+
+/// Copies one direction up to its end, and calls `count` with the size of each read.
+///
+/// A buffer exists only while there is data, and grows with the reads. Large replies therefore need few system calls,
+/// and idle connections need no memory.
+async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut count: impl FnMut(usize)) -> io::Result<()> {
+    const BUFFER_BYTES_MIN: usize = 8 << 10;
+    const BUFFER_BYTES_MAX: usize = 256 << 10;
+    let mut length = 0;
+    loop {
+        from.readable().await?;
+        let mut buffer = Vec::with_capacity((8 * length).clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX));
+        length = from.read_buf(&mut buffer).await?;
+        if length == 0 {
+            return to.shutdown().await;
+        }
+        count(length);
+        to.write_all(&buffer).await?;
     }
 }
 
