@@ -14,6 +14,9 @@
 //! has to take effect, so a configuration that has used fewer of them has all the options of one that has used more.
 //! The search therefore tries unanswered calls last, and never directly before a call that overwrites them. It also
 //! skips a configuration that it has already reached with a subset of the unanswered calls.
+//!
+//! The search keeps a state for each configuration, and tries the orders of overlapping writes until a read refutes them.
+//! That is too expensive for a state that grows, so sets, FIFO queues and strings override [`Spec::check`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Debug};
@@ -76,6 +79,24 @@ pub trait Spec {
     fn apply(&self, state: &mut Self::State, op: &Self::Op) -> bool {
         self.step(state, op).apply(state)
     }
+
+    /// Returns whether `op` is a read, if that does not depend on the state. An object with a large state answers for all
+    /// of its calls, so that [`shorten`] need not compute its states.
+    fn is_read(&self, _op: &Self::Op) -> Option<bool> {
+        None
+    }
+
+    /// Does the work of [`check`], and counts `steps` down. An object overrides this method if it has a faster algorithm
+    /// than the general search.
+    ///
+    /// # Errors
+    /// See [`check`].
+    fn check(&self, calls: &[Call<Self::Op>], steps: &mut u64) -> Result<(), Failure>
+    where
+        Self: Sized,
+    {
+        search(self, calls, steps)
+    }
 }
 
 /// A collection of independent objects of one kind, identified by number.
@@ -118,8 +139,8 @@ pub struct Call<O> {
 /// The furthest point that the search reached in the partition that is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counterexample {
-    /// The indices of the calls in the longest partial linearization that includes all calls which returned before
-    /// `stuck`.
+    /// The indices of the calls in a partial linearization that includes all calls which returned before `stuck`. The
+    /// general search reports the longest one.
     pub longest: Vec<usize>,
     /// The index of the call that had returned by then and cannot be linearized.
     pub stuck: usize,
@@ -156,11 +177,31 @@ impl std::error::Error for Failure {}
 /// # Errors
 /// Returns the longest partial linearization, or [`Failure::Undecided`] if the search reached `steps_max`.
 pub fn check<S: Spec>(spec: &S, calls: &[Call<S::Op>], steps_max: u64) -> Result<(), Failure> {
+    spec.check(calls, &mut { steps_max })
+}
+
+/// Takes `count` steps, if that many are left.
+fn spend(steps: &mut u64, count: usize) -> Result<(), Failure> {
+    *steps = steps.checked_sub(count as u64).ok_or(Failure::Undecided)?;
+    Ok(())
+}
+
+/// Returns the invocations and the returns of `calls` in the order of time.
+fn events<O>(calls: &[Call<O>]) -> Vec<Entry> {
+    let times = calls.iter().enumerate().flat_map(|(index, call)| {
+        std::iter::once((call.invoked, false, index)).chain(call.returned.map(|at| (at, true, index)))
+    });
+    let mut times = Vec::from_iter(times);
+    times.sort_unstable();
+    times.into_iter().map(|(_, is_return, call)| Entry { call, is_return }).collect()
+}
+
+/// Runs the general search, and counts the steps that are `left` down.
+fn search<S: Spec>(spec: &S, calls: &[Call<S::Op>], left: &mut u64) -> Result<(), Failure> {
     let mut partitions: BTreeMap<S::Partition, Vec<usize>> = BTreeMap::new();
     for (i, call) in calls.iter().enumerate() {
         partitions.entry(spec.partition(&call.op)).or_default().push(i);
     }
-    let mut left = steps_max;
     let mut searches: Vec<_> = partitions.values().map(|indices| Search::new(spec, calls, indices)).collect();
     // Partitions take turns, with more and more steps each time: one that fails soon must not wait for one that takes
     // forever.
@@ -168,14 +209,15 @@ pub fn check<S: Spec>(spec: &S, calls: &[Call<S::Op>], steps_max: u64) -> Result
     while !searches.is_empty() {
         let mut undecided = Vec::new();
         for mut search in searches {
-            let mut steps = quantum.min(left);
-            left -= steps;
-            if !search.run(&mut steps)? {
+            let mut steps = quantum.min(*left);
+            *left -= steps;
+            let is_decided = search.run(&mut steps);
+            *left += steps;
+            if !is_decided? {
                 undecided.push(search);
             }
-            left += steps;
         }
-        if left == 0 && !undecided.is_empty() {
+        if *left == 0 && !undecided.is_empty() {
             return Err(Failure::Undecided);
         }
         searches = undecided;
@@ -228,7 +270,10 @@ struct Search<'c, S: Spec> {
     at: usize,
     /// The latest return at which the search was stuck, and how many calls were linearized then.
     furthest: (usize, usize),
-    longest: Option<Counterexample>,
+    /// The calls that were linearized then.
+    longest: Vec<usize>,
+    /// How many calls at the start of `order` are still those of `longest`, so that they need not be copied again.
+    shared: usize,
 }
 
 /// The answered calls linearized so far, and the state they led to.
@@ -265,7 +310,8 @@ impl<'c, S: Spec> Search<'c, S> {
             indices,
             at: usize::from(n > 1),
             furthest: (0, 0),
-            longest: None,
+            longest: Vec::new(),
+            shared: 0,
             next: (1..=n).map(|i| if i == n { 0 } else { i }).collect(),
             prev: (0..n).map(|i| if i == 0 { n - 1 } else { i - 1 }).collect(),
             left: answered,
@@ -285,7 +331,7 @@ impl<'c, S: Spec> Search<'c, S> {
             let Some(entry) = self.candidate() else {
                 match self.backtrack() {
                     Some(undone) => self.at = self.after(undone),
-                    None => return Err(self.longest.take().map_or(Failure::Undecided, Failure::NotLinearizable)),
+                    None => return Err(Failure::NotLinearizable(self.counterexample())),
                 }
                 continue;
             };
@@ -308,7 +354,9 @@ impl<'c, S: Spec> Search<'c, S> {
         }
         if (first_return, self.order.len()) > self.furthest {
             self.furthest = (first_return, self.order.len());
-            self.longest = Some(self.counterexample(self.entries[first_return].call));
+            self.longest.truncate(self.shared);
+            self.longest.extend(self.order[self.shared..].iter().map(|it| self.indices[self.entries[it.entry].call]));
+            self.shared = self.order.len();
         }
         self.unanswered_candidate(self.at.max(unanswered), first_return)
     }
@@ -395,6 +443,7 @@ impl<'c, S: Spec> Search<'c, S> {
     fn backtrack(&mut self) -> Option<usize> {
         loop {
             let Linearized { entry, before } = self.order.pop()?;
+            self.shared = self.shared.min(self.order.len());
             self.put_back(entry);
             if let Some(before) = before {
                 self.state = before;
@@ -403,9 +452,9 @@ impl<'c, S: Spec> Search<'c, S> {
         }
     }
 
-    fn counterexample(&self, stuck: usize) -> Counterexample {
-        let longest = self.order.iter().map(|frame| self.indices[self.entries[frame.entry].call]).collect();
-        Counterexample { longest, stuck: self.indices[stuck] }
+    fn counterexample(&mut self) -> Counterexample {
+        let stuck = self.indices[self.entries[self.furthest.0].call];
+        Counterexample { longest: std::mem::take(&mut self.longest), stuck }
     }
 
     /// Marks the call of `entry` as linearized.

@@ -5,6 +5,7 @@
 
 mod auth;
 mod checkpoint;
+mod direct;
 mod memory;
 mod objects;
 mod recorded;

@@ -1,8 +1,10 @@
 //! A FIFO queue and an unordered queue.
 
+mod sweep;
+
 use std::collections::VecDeque;
 
-use super::{Effect, Spec};
+use super::{Call, Effect, Failure, Spec};
 
 /// A call on a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,14 @@ impl Spec for Ordered {
             Op::Dequeue(_) | Op::DequeueUnanswered => _ = state.pop_front(),
         }
         true
+    }
+
+    fn is_read(&self, op: &Op) -> Option<bool> {
+        Some(*op == Op::Dequeue(None))
+    }
+
+    fn check(&self, calls: &[Call<Op>], steps: &mut u64) -> Result<(), Failure> {
+        sweep::check(calls, steps)
     }
 }
 
