@@ -4,6 +4,7 @@
 mod calls;
 mod dialler;
 mod discovery;
+mod overlap;
 mod pieces;
 
 use std::fmt;
@@ -25,6 +26,7 @@ pub(crate) use self::calls::is_response_oversized;
 use self::dialler::Dialler;
 pub(crate) use self::discovery::Refusal;
 use self::discovery::Scope;
+pub(crate) use self::overlap::overlapping;
 use crate::cause::tell_why_waiting;
 pub use crate::client_config::Config;
 pub(crate) use crate::client_config::{address, uses_tls};

@@ -16,6 +16,7 @@ pub(crate) use self::revisions::{Revisions, Span};
 pub(crate) use self::scan::{Difference, Differences, Scan, is_same};
 use crate::client::Client;
 use crate::failure::{Failure, Result};
+use crate::pages::Pages;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
@@ -39,6 +40,12 @@ impl History {
     /// Returns the cluster's ID and its current revision, from a linearizable read.
     pub(crate) async fn head(&self) -> Result<ResponseHeader> {
         Ok(self.client.range(self.probe(0)).await?.header.unwrap_or_default())
+    }
+
+    /// Returns the pages of the whole of [`Keys::range`] at `revision`, including the keys that are not selected.
+    pub(crate) fn pages(&self, revision: i64) -> Pages<'_> {
+        let (key, range_end) = self.keys.range();
+        Pages::new(&self.client, RangeRequest { key, range_end, revision, ..Default::default() })
     }
 
     /// Whether the keys can still be read at `revision`.

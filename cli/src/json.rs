@@ -1,9 +1,12 @@
 //! Writes JSON with the same member order and escapes as Go's `encoding/json`.
 
-use std::fmt::Display;
+use std::fmt::{Display, Write as _};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+
+/// Most objects fit in this many bytes, so they need only one allocation.
+const TYPICAL_BYTES: usize = 256;
 
 /// A JSON object under construction; its members keep the order in which they were added.
 #[derive(Clone, Debug, Default)]
@@ -19,8 +22,13 @@ impl Object {
 
     /// Adds member `name`; `json` must be JSON.
     pub(crate) fn raw(mut self, name: &str, json: impl Display) -> Object {
-        let comma = if self.text.is_empty() { "" } else { "," };
-        self.text.push_str(&format!("{comma}{}:{json}", string(name)));
+        if self.text.is_empty() {
+            self.text.reserve(TYPICAL_BYTES);
+        } else {
+            self.text.push(',');
+        }
+        push_string(&mut self.text, name);
+        write!(self.text, ":{json}").expect("a string has room");
         self
     }
 
@@ -61,7 +69,7 @@ impl Object {
 
     /// The object's text.
     pub fn build(self) -> String {
-        format!("{{{}}}", self.text)
+        ["{", &self.text, "}"].concat()
     }
 }
 
@@ -73,12 +81,17 @@ pub fn list(items: impl IntoIterator<Item = impl Display>) -> String {
 
 /// `data` as a JSON string in base64.
 pub fn bytes(data: &[u8]) -> String {
-    format!("\"{}\"", STANDARD.encode(data))
+    ["\"", &STANDARD.encode(data), "\""].concat()
 }
 
 /// Encodes `text` as a JSON string. As in Go, HTML's special characters are escaped.
 pub fn string(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
+    push_string(&mut out, text);
+    out
+}
+
+fn push_string(out: &mut String, text: &str) {
     out.push('"');
     for c in text.chars() {
         match c {
@@ -93,7 +106,6 @@ pub fn string(text: &str) -> String {
         }
     }
     out.push('"');
-    out
 }
 
 #[cfg(test)]

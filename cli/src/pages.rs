@@ -28,8 +28,10 @@ struct Limits {
     max: usize,
 }
 
+/// A server that streams builds only one chunk of a page at a time.
+const WITH_VALUES: Limits = Limits { first: 8, max: 20_000 };
 /// The maximum is low because etcd builds a whole page in memory, even if the client stops receiving it.
-const WITH_VALUES: Limits = Limits { first: 8, max: 128 };
+const UNSTREAMED: Limits = Limits { first: 8, max: 128 };
 const KEYS_ONLY: Limits = Limits { first: 100, max: 10_000 };
 
 pub(crate) struct Pages<'a> {
@@ -70,7 +72,10 @@ impl<'a> Pages<'a> {
                         return Ok(Some(page.kvs));
                     }
                 }
-                Err(status) if status.code() == Code::Unimplemented && self.may_stream => self.may_stream = false,
+                Err(status) if status.code() == Code::Unimplemented && self.may_stream => {
+                    (self.may_stream, self.limits) = (false, UNSTREAMED);
+                    self.limit = self.limit.min(self.limits.max);
+                }
                 Err(status) if self.limit > 1 && self.may_be_too_large(&status) => {
                     self.cautious_keys = self.limit;
                     self.limit = self.limit.div_ceil(GROWTH);

@@ -2,7 +2,9 @@
 //! and etcdutl, because scripts and tests also run those programs on pseudo-terminals.
 
 use std::fmt::Display;
-use std::io::{IsTerminal, stderr, stdout};
+use std::io::{IsTerminal as _, stderr, stdout};
+use std::os::fd::{AsFd, AsRawFd as _};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::escape;
@@ -20,8 +22,13 @@ pub fn is_enabled() -> bool {
 }
 
 /// Whether `stream` is a terminal and terminal features are enabled.
-pub(crate) fn is_read_on(stream: &impl IsTerminal) -> bool {
-    is_enabled() && stream.is_terminal()
+pub(crate) fn is_read_on(stream: &impl AsFd) -> bool {
+    /// The answers for stdin, stdout and stderr. Some commands ask for every line that they print.
+    static STANDARD: [OnceLock<bool>; 3] = [const { OnceLock::new() }; 3];
+    let descriptor = stream.as_fd();
+    let known = usize::try_from(descriptor.as_raw_fd()).ok().and_then(|number| STANDARD.get(number));
+    let ask = || descriptor.is_terminal();
+    is_enabled() && known.map_or_else(ask, |known| *known.get_or_init(ask))
 }
 
 /// An ANSI colour.
@@ -48,7 +55,7 @@ impl Colour {
     }
 
     /// Colours `text` for `stream`, unless `NO_COLOR` is set. See <https://no-color.org>.
-    fn paint(self, text: impl Display, stream: &impl IsTerminal) -> String {
+    fn paint(self, text: impl Display, stream: &impl AsFd) -> String {
         let is_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         match is_read_on(stream) && !is_unwanted {
             true => format!("\x1b[{}m{}\x1b[0m", self as u8, escape::lines(text.to_string())),

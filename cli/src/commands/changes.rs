@@ -93,13 +93,16 @@ pub(super) async fn history(context: &Context) -> Result<()> {
     let needs_times = is_dated && span.base < span.last;
     let timeline = needs_times.then(|| block_in_place(|| archive.open()?.only_timeline())).transpose()?;
     while let Some(changes) = replay.until(span.last).await? {
+        let mut lines = String::new();
         for change in changes.iter().filter(|change| change.revision <= span.last) {
             let time = match &timeline {
                 Some(timeline) => block_in_place(|| clock.look_up(archive.open()?, timeline, change.revision))?,
                 None => None,
             };
-            print(change, time).map_err(|error| stdout_failure(&error))?;
+            lines += &change_line(context, decoder, change, is_dated.then_some(time));
         }
+        write_styled(lines.as_bytes())?;
+        is_empty &= lines.is_empty();
     }
     if is_empty {
         eprintln!("No changes found.{}", history.keys.hint().map(|hint| format!(" {hint}")).unwrap_or_default());
@@ -126,9 +129,9 @@ pub(super) async fn diff(context: &Context) -> Result<()> {
     let history = History::new(context.client()?, keys);
     let span = retained(&history, revisions).await?;
     let (mut differences, mut is_empty) = (Differences::new(&history, span), true);
-    while let Some(difference) = differences.next().await? {
-        write_styled(difference_line(context, decoder, &difference).as_bytes())?;
-        is_empty = false;
+    while let Some(page) = differences.next().await? {
+        write_styled(String::from_iter(page.iter().map(|it| difference_line(context, decoder, it))).as_bytes())?;
+        is_empty &= page.is_empty();
     }
     if is_empty {
         // Without `--revisions`, the first state is often the empty store, which equals a deleted prefix.

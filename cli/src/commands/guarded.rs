@@ -14,6 +14,17 @@ pub(super) const ACCEPT_SKIPPED: Flag = Flag::bool("accept-skipped", "succeed ev
 pub(super) const RETRIES_MAX: u32 = 8;
 /// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.
 pub(super) const TXN_BYTES: usize = 1 << 20;
+/// The most transactions in flight.
+const ROUND_TXNS_MAX: usize = 32;
+
+/// Returns the number of keys for the next *round*: the transactions of `txn_keys` keys each that are sent at the same
+/// time. The caller also limits a round to [`TXN_BYTES`].
+///
+/// Rounds grow with the number of consecutive `successes`, so that few transactions are wasted on a cluster that refuses
+/// them.
+pub(super) fn round_keys(txn_keys: usize, successes: usize) -> usize {
+    txn_keys.saturating_mul(successes.clamp(1, ROUND_TXNS_MAX))
+}
 
 /// Returns the comparison that `key` has this `mod_revision`, which is 0 for a missing key.
 pub(super) fn has_revision(key: &Bytes, mod_revision: i64) -> Compare {

@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_api::etcdserverpb::RangeRequest;
 use quorate_api::mvccpb::KeyValue;
 
 use super::{History, Keys, Span};
@@ -14,36 +13,29 @@ use crate::pages::Pages;
 /// The keys at one revision, in key order.
 pub(crate) struct Scan<'a> {
     pages: Pages<'a>,
-    filter: Option<&'a Keys>,
+    keys: &'a Keys,
     page: VecDeque<KeyValue>,
 }
 
 impl<'a> Scan<'a> {
     pub(crate) fn new(history: &'a History, revision: i64) -> Self {
-        Self { filter: Some(&history.keys), ..Self::unfiltered(history, revision) }
-    }
-
-    /// Reads the whole of [`Keys::range`], including the keys that are not selected.
-    pub(crate) fn unfiltered(history: &'a History, revision: i64) -> Self {
-        let (key, range_end) = history.keys.range();
-        let request = RangeRequest { key, range_end, revision, ..Default::default() };
-        Self { pages: Pages::new(&history.client, request), filter: None, page: VecDeque::new() }
+        Self { pages: history.pages(revision), keys: &history.keys, page: VecDeque::new() }
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<KeyValue>> {
-        self.peek().await?;
+        self.fill().await?;
         Ok(self.page.pop_front())
     }
 
-    /// Returns the next key without consuming it.
-    async fn peek(&mut self) -> Result<Option<&Bytes>> {
+    /// Reads a page if the current one is used up. It stays empty only at the end.
+    async fn fill(&mut self) -> Result<()> {
         while self.page.is_empty()
-            && let Some(page) = self.pages.next().await?
+            && let Some(mut page) = self.pages.next().await?
         {
+            page.retain(|kv| self.keys.contains(&kv.key));
             self.page = page.into();
-            self.page.retain(|kv| self.filter.is_none_or(|keys| keys.contains(&kv.key)));
         }
-        Ok(self.page.front().map(|kv| &kv.key))
+        Ok(())
     }
 }
 
@@ -65,20 +57,27 @@ impl<'a> Differences<'a> {
         Self { before: Scan::new(history, span.base), after: Scan::new(history, span.last) }
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Option<Difference>> {
-        loop {
-            let (key, order) = match (self.before.peek().await?, self.after.peek().await?) {
+    /// Returns the differences in the next pages, which may have none, or `None` at the end.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Difference>>> {
+        tokio::try_join!(self.before.fill(), self.after.fill())?;
+        let (old, new, mut differences) = (&mut self.before.page, &mut self.after.page, Vec::new());
+        let ended = [old.is_empty(), new.is_empty()];
+        // Stop at the end of either page, because the next page may have a smaller key than the other one.
+        while [old.is_empty(), new.is_empty()] == ended {
+            let order = match (old.front(), new.front()) {
                 (None, None) => return Ok(None),
-                (Some(before), None) => (before.clone(), Ordering::Less),
-                (None, Some(after)) => (after.clone(), Ordering::Greater),
-                (Some(before), Some(after)) => (before.min(after).clone(), before.cmp(after)),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(before), Some(after)) => before.key.cmp(&after.key),
             };
-            let before = if order.is_le() { self.before.next().await? } else { None };
-            let after = if order.is_ge() { self.after.next().await? } else { None };
+            let before = if order.is_le() { old.pop_front() } else { None };
+            let after = if order.is_ge() { new.pop_front() } else { None };
             if !is_same(before.as_ref(), after.as_ref()) {
-                return Ok(Some(Difference { key, before, after }));
+                let key = before.as_ref().or(after.as_ref()).expect("two missing keys are the same").key.clone();
+                differences.push(Difference { key, before, after });
             }
         }
+        Ok(Some(differences))
     }
 }
 

@@ -36,8 +36,9 @@ impl Text {
 
 /// Formats bytes for the `simple` format: unchanged, or as escapes such as `\x66` with `--hex`.
 pub(crate) fn shown(bytes: &[u8], style: Style) -> Vec<u8> {
+    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
     match style.hex {
-        true => bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect(),
+        true => bytes.iter().flat_map(|byte| [b'\\', b'x', digit(byte >> 4), digit(byte & 15)]).collect(),
         false => bytes.to_vec(),
     }
 }

@@ -1,6 +1,7 @@
 //! Tests `ls`, `--decode` and `--snapshot`, on Quorate and on etcd.
 
 mod channels;
+mod rounds;
 mod transfer;
 
 use std::path::Path;
@@ -8,6 +9,7 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
+use self::rounds::*;
 use self::transfer::*;
 use super::command::{Going, OnTerminal, quoratectl};
 use super::undo::{Shell, on_both, on_etcd, on_quorate};
@@ -22,6 +24,8 @@ on_both! {
     a_scan_survives_a_jump_in_the_size_of_values [];
     the_largest_value_that_put_accepts_can_be_imported ["--max-request-bytes=20000"];
     leases_are_kept_granted_or_dropped [];
+    concurrent_transactions_of_an_import_spare_existing_keys [];
+    concurrent_transactions_of_an_undo_spare_later_changes ["--max-txn-ops=4"];
     imports_fit_the_limits_and_the_permissions ["--max-txn-ops=2", "--max-request-bytes=20000"];
 }
 

@@ -12,6 +12,7 @@ use quorate_core::format::crc32c::Crc32c;
 use quorate_launcher::{Cluster, programs};
 
 use self::generated::interrupted_undos_match_the_model;
+pub(super) use self::in_flight::intercept;
 use super::command::run;
 use super::server::Server;
 

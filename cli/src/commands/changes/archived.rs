@@ -22,7 +22,7 @@ use super::period::Period;
 use crate::commands::archive::{Archive, LazyArchive, Workspace, failure};
 use crate::escape;
 use crate::failure::{Failure, Result};
-use crate::history::{Change, History, Scan, Span, is_denied};
+use crate::history::{Change, History, Span, is_denied};
 use crate::print::stdout_failure;
 use crate::progress::Progress;
 
@@ -237,17 +237,17 @@ async fn find_mismatch(
             _ => {}
         }
     }
-    let (mut scan, mut count) = (Scan::unfiltered(history, revision), 0);
-    while let Some(kv) = scan.next().await? {
-        if get(view, rows, &kv.key).as_ref() != Some(&kv) {
+    let (mut pages, mut count) = (history.pages(revision), 0);
+    while let Some(page) = pages.next().await? {
+        if let Some(kv) = page.iter().find(|kv| get(view, rows, &kv.key).as_ref() != Some(kv)) {
             return Ok(differs(&kv.key));
         }
-        count += 1;
+        count += page.len() as u64;
     }
     let (key, range_end) = history.keys.range();
     let range = quorate_member::wire::request::key_range(key, range_end).expect("the key is not empty");
     let archived = view.range(rows, &RangeRequest { count_only: true, ..RangeRequest::new(range) });
-    let archived = archived.expect("the current revision is readable").count;
+    let archived = archived.expect("the current revision is readable").count.unsigned_abs();
     Ok((archived != count)
         .then(|| format!("its prefix has {archived} keys at revision {revision}, instead of {count}")))
 }

@@ -1,10 +1,10 @@
 //! `export`, which writes the keys of one revision as it reads them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::Path;
 
-use quorate_api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
+use quorate_api::etcdserverpb::RangeRequest;
 use quorate_api::mvccpb::KeyValue;
 use rustix::fs::{FileType, fstat};
 use tokio::runtime::Handle;
@@ -16,7 +16,7 @@ use crate::commands::snapshot_keys::{self, Snapshot};
 use crate::commands::{Context, changes};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
-use crate::history::{Filter, History, Keys, Scan};
+use crate::history::{Filter, History, Keys};
 use crate::print::stdout_failure;
 use crate::progress::{self, Progress};
 use crate::signals::{Noted, end_by};
@@ -207,15 +207,15 @@ impl Export {
                 visit(kv.map(|kv| entry(kv, &snapshot.leases)))
             }),
             Source::Cluster(history) => Handle::current().block_on(async {
-                let (mut scan, mut ttls) = (Scan::unfiltered(history, self.revision), BTreeMap::from([(0, 0)]));
-                while let Some(kv) = scan.next().await.map_err(explain_compaction)? {
-                    let is_selected = self.keys.contains(&kv.key);
-                    if is_selected && !ttls.contains_key(&kv.lease) {
-                        let request = LeaseTimeToLiveRequest { id: kv.lease, keys: false };
-                        let lease = history.client.lease_time_to_live(request).await.map_err(Failure::from)?;
-                        ttls.extend([(kv.lease, lease.granted_ttl)]);
+                let (mut pages, mut ttls) = (history.pages(self.revision), BTreeMap::from([(0, 0)]));
+                while let Some(page) = pages.next().await.map_err(|status| explain_compaction(status.into()))? {
+                    let unknown = page.iter().filter(|kv| !ttls.contains_key(&kv.lease) && self.keys.contains(&kv.key));
+                    let unknown = Vec::from_iter(BTreeSet::from_iter(unknown.map(|kv| kv.lease)));
+                    let leases = history.client.lease_ttls(unknown).await.map_err(Failure::from)?;
+                    ttls.extend(leases.into_iter().map(|(id, lease)| (id, lease.granted_ttl)));
+                    for kv in page {
+                        visit(self.keys.contains(&kv.key).then(|| entry(kv, &ttls)))?;
                     }
-                    visit(is_selected.then(|| entry(kv, &ttls)))?;
                 }
                 Ok(())
             }),

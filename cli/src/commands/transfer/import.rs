@@ -6,7 +6,9 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::join_all;
 use prost::Message as _;
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::response_op::Response;
@@ -21,7 +23,7 @@ use super::read::{self, Contents, Selection};
 use super::report::{Action, Report, Step};
 use super::{Entry, keys, preamble};
 use crate::client::{Client, may_pass};
-use crate::commands::guarded::{ACCEPT_SKIPPED, RETRIES_MAX, TXN_BYTES, guarded, is_too_large};
+use crate::commands::guarded::{ACCEPT_SKIPPED, RETRIES_MAX, TXN_BYTES, guarded, is_too_large, round_keys};
 use crate::commands::{Context, values};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::{Args, Flag};
@@ -75,7 +77,8 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
         report: Report::new(context, is_dry_run),
         overwrites: args.bool("overwrite"),
         is_dry_run,
-        has_sent_write: false,
+        has_sent_write: AtomicBool::new(false),
+        expects_new_keys: false,
     };
     let needs_all_keys = !is_dry_run && !args.bool(ACCEPT_SKIPPED.name);
     if needs_all_keys {
@@ -87,7 +90,7 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
     drop(progress);
     result.map_err(|failure| {
         let advice = "\nThe import is incomplete. Fix the cause, then run the same command again to continue.";
-        let advice = if import.has_sent_write { advice } else { "" };
+        let advice = if import.has_sent_write.load(Ordering::Relaxed) { advice } else { "" };
         Failure { message: failure.message.map(|message| message + advice), ..failure }
     })?;
     let summary = import.report.summary(policy);
@@ -197,7 +200,9 @@ struct Import<'a> {
     report: Report<'a>,
     overwrites: bool,
     is_dry_run: bool,
-    has_sent_write: bool,
+    has_sent_write: AtomicBool,
+    /// Whether the last batch had only new keys. The next batches then try their writes without reading the keys first.
+    expects_new_keys: bool,
 }
 
 impl Import<'_> {
@@ -207,30 +212,49 @@ impl Import<'_> {
         mut max_keys: usize,
         progress: &Progress,
     ) -> Result<()> {
-        let (mut queue, mut done, mut failures, mut limit) = (VecDeque::new(), 0, 0, max_keys);
+        let (mut queue, mut done, mut limit) = (VecDeque::new(), 0, max_keys);
+        let (mut successes, mut failures) = (0, 0);
         loop {
-            let count = fill(&mut queue, &mut entries, limit).map_err(|error| spool_failure(&error))?;
-            let batch = &queue.make_contiguous()[..count];
-            let Some(first) = batch.first() else { return Ok(()) };
-            match self.attempt(batch).await {
-                Ok(Some(steps)) => {
-                    let lines = batch.iter().zip(&steps).map(|(entry, step)| self.report.add(entry, step));
-                    let lines = String::from_iter(lines);
-                    if !lines.is_empty() {
-                        progress.suspend(|| self.print(&lines))?;
+            let count = fill(&mut queue, &mut entries, round_keys(limit, successes));
+            let round = Vec::from_iter(queue.drain(..count.map_err(|error| spool_failure(&error))?));
+            if round.is_empty() {
+                return Ok(());
+            }
+            let attempts = Vec::from_iter(round.chunks(limit).map(|batch| self.attempt(batch)));
+            let results = join_all(attempts).await;
+            let (mut lines, mut failed) = (String::new(), Vec::new());
+            for (batch, result) in round.chunks(limit).zip(results) {
+                match result {
+                    Ok(Some(steps)) => {
+                        lines.extend(batch.iter().zip(&steps).map(|(entry, step)| self.report.add(entry, step)));
+                        self.expects_new_keys = steps.iter().all(|step| step.action == Action::Create);
+                        (done, successes, failures) = (done + batch.len() as u64, successes + 1, 0);
                     }
-                    queue.drain(..count);
-                    (done, failures, limit) = (done + count as u64, 0, max_keys);
-                    progress.set(done);
+                    result => failed.push((batch, result.err())),
                 }
+            }
+            if !lines.is_empty() {
+                progress.suspend(|| self.print(&lines))?;
+            }
+            progress.set(done);
+            for entry in failed.iter().flat_map(|(batch, _)| *batch).rev() {
+                queue.push_front(entry.clone());
+            }
+            let Some((batch, error)) = failed.into_iter().next() else {
+                limit = max_keys;
+                continue;
+            };
+            let (key, count) = (&batch[0].key, batch.len());
+            (successes, self.expects_new_keys) = (0, false);
+            match error {
                 // A smaller transaction is less likely to meet another client's write.
-                Ok(None) if count > 1 => limit = count / 2,
-                Err(status) if count > 1 && is_too_large(&status) => (max_keys, limit) = (count / 2, count / 2),
-                Ok(None) if failures == RETRIES_MAX => {
-                    return Err(Failure::error(format!("another client keeps changing {}", escape::name(&first.key))));
+                None if count > 1 => limit = count / 2,
+                Some(status) if count > 1 && is_too_large(&status) => (max_keys, limit) = (count / 2, count / 2),
+                None if failures == RETRIES_MAX => {
+                    return Err(Failure::error(format!("another client keeps changing {}", escape::name(key))));
                 }
-                Err(status) if failures == RETRIES_MAX || !(may_pass(&status) || status.code() == Code::NotFound) => {
-                    return Err(failure_at(&first.key, status));
+                Some(status) if failures == RETRIES_MAX || !(may_pass(&status) || status.code() == Code::NotFound) => {
+                    return Err(failure_at(key, status));
                 }
                 // If only the reply was lost, the keys now count as unchanged.
                 _ => {
@@ -253,26 +277,34 @@ impl Import<'_> {
     }
 
     /// Compares `batch` with the cluster, and writes it. Returns `None` if a key has changed in between.
-    async fn attempt(&mut self, batch: &[Entry]) -> std::result::Result<Option<Vec<Step>>, Status> {
+    async fn attempt(&self, batch: &[Entry]) -> std::result::Result<Option<Vec<Step>>, Status> {
+        if self.expects_new_keys
+            && !self.is_dry_run
+            && batch.iter().all(|entry| self.leases.exists(self.leases.of(entry)))
+        {
+            let steps = Vec::from_iter(batch.iter().map(|entry| self.decide(entry, None)));
+            match self.write(&steps).await {
+                Ok(true) => return Ok(Some(steps)),
+                Err(status) if !is_too_large(&status) => return Err(status),
+                _ => {}
+            }
+        }
         let read = |entry: &Entry| RequestOp { request: Some(Request::RequestRange(session::read(&entry.key))) };
         let found = self.client.txn(TxnRequest { success: batch.iter().map(read).collect(), ..Default::default() });
-        let mut steps = Vec::new();
         let mut responses = found.await?.responses.into_iter();
+        let mut steps = Vec::new();
         for entry in batch {
             let Some(Response::ResponseRange(mut range)) = responses.next().and_then(|it| it.response) else {
                 return Err(Status::internal("the server has not answered every read of a transaction"));
             };
-            steps.push(self.decide(entry, range.kvs.pop()).await?);
+            steps.push(self.decide(entry, range.kvs.pop()));
         }
-        let writes = steps.iter().filter(|step| step.action.writes() && !self.is_dry_run);
-        let guard = |step: &Step| step.current.as_ref().map_or(0, |kv| kv.mod_revision);
-        let (compare, success): (Vec<_>, _) =
-            writes.map(|step| guarded(&step.wanted.key, guard(step), Some(&step.wanted))).unzip();
-        if compare.is_empty() {
-            return Ok(Some(steps));
+        let written = Vec::from_iter(batch.iter().zip(&steps).filter(|(_, it)| it.action.writes()).map(|(it, _)| it));
+        self.leases.provide(&self.client, written).await?;
+        for step in steps.iter_mut().filter(|step| step.action.writes() && !self.leases.exists(step.wanted.lease)) {
+            step.action = Action::SkipEndedLease;
         }
-        self.has_sent_write = true;
-        match self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await {
+        match self.write(&steps).await {
             Err(status) if steps.len() == 1 && is_too_large(&status) => {
                 // A plain put could replace a concurrent write.
                 match self.overwrites {
@@ -281,8 +313,21 @@ impl Import<'_> {
                 }
                 Ok(Some(steps))
             }
-            response => Ok(response?.succeeded.then_some(steps)),
+            is_written => Ok(is_written?.then_some(steps)),
         }
+    }
+
+    /// Makes the writes of `steps` in one transaction. Returns false if one of their keys is not in its expected state.
+    async fn write(&self, steps: &[Step]) -> std::result::Result<bool, Status> {
+        let writes = steps.iter().filter(|step| step.action.writes() && !self.is_dry_run);
+        let guard = |step: &Step| step.current.as_ref().map_or(0, |kv| kv.mod_revision);
+        let (compare, success): (Vec<_>, _) =
+            writes.map(|step| guarded(&step.wanted.key, guard(step), Some(&step.wanted))).unzip();
+        if compare.is_empty() {
+            return Ok(true);
+        }
+        self.has_sent_write.store(true, Ordering::Relaxed);
+        Ok(self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded)
     }
 
     /// Writes a key that is so close to the request limit that no comparison fits beside it.
@@ -291,25 +336,24 @@ impl Import<'_> {
         self.client.put(put).await.map(drop)
     }
 
-    async fn decide(&mut self, entry: &Entry, current: Option<KeyValue>) -> std::result::Result<Step, Status> {
+    /// Returns the step for `entry`, provided that its lease exists.
+    fn decide(&self, entry: &Entry, current: Option<KeyValue>) -> Step {
         let (key, value) = (entry.key.clone(), entry.value.clone());
         let wanted = KeyValue { key, value, lease: self.leases.of(entry), ..Default::default() };
         let action = if is_same(current.as_ref(), Some(&wanted)) {
             Action::None
         } else if current.is_some() && !self.overwrites {
             Action::SkipExisting
-        } else if !self.leases.provide(&self.client, entry).await? {
-            Action::SkipEndedLease
         } else if current.is_some() {
             Action::Overwrite
         } else {
             Action::Create
         };
-        Ok(Step { action, current, wanted })
+        Step { action, current, wanted }
     }
 }
 
-/// Moves entries to `queue` as needed, and returns how many of its first entries fit in one transaction.
+/// Moves entries to `queue` as needed, and returns how many of its first entries fit in one round of transactions.
 fn fill(
     queue: &mut VecDeque<Entry>,
     entries: &mut impl Iterator<Item = io::Result<Entry>>,

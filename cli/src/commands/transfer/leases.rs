@@ -1,12 +1,13 @@
 //! Decides what happens to the leases of imported keys.
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
 
-use quorate_api::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
+use quorate_api::etcdserverpb::LeaseGrantRequest;
 use tonic::Status;
 
 use super::Entry;
-use crate::client::Client;
+use crate::client::{Client, overlapping};
 use crate::failure::Failure;
 
 /// The value of `--leases`.
@@ -34,12 +35,21 @@ pub(super) struct Leases {
     pub(super) policy: Policy,
     is_dry_run: bool,
     /// Whether each lease existed when it was last looked up.
-    exists: BTreeMap<i64, bool>,
+    exists: Mutex<BTreeMap<i64, bool>>,
 }
 
 impl Leases {
     pub(super) fn new(policy: Policy, is_dry_run: bool) -> Self {
-        Self { policy, is_dry_run, exists: BTreeMap::new() }
+        Self { policy, is_dry_run, exists: Mutex::default() }
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<i64, bool>> {
+        self.exists.lock().expect("no holder panics")
+    }
+
+    /// Whether keys can be written with the lease `id`, according to the last look-up.
+    pub(super) fn exists(&self, id: i64) -> bool {
+        id == 0 || self.known().get(&id) == Some(&true)
     }
 
     /// Returns the lease that the key gets, or 0.
@@ -48,50 +58,52 @@ impl Leases {
     }
 
     /// Fails unless each lease exists or can be granted. `ttls` has the TTL of each lease in the file.
-    pub(super) async fn check(&mut self, client: &Client, ttls: &BTreeMap<i64, i64>) -> Result<(), Failure> {
-        for (&id, &ttl) in ttls {
-            if self.policy == Policy::Drop || self.policy == Policy::Grant && ttl > 0 || self.exists(client, id).await?
-            {
-                continue;
-            }
-            let grant = if ttl > 0 { "To grant it again, add --leases=grant. " } else { "" };
-            return Err(Failure::error(format!(
-                "the file has keys with the lease {id:016x}, which does not exist. Nothing was written. {grant}To import \
-                 such keys without a lease, add --leases=drop. To skip them, add --accept-skipped"
-            )));
+    pub(super) async fn check(&self, client: &Client, ttls: &BTreeMap<i64, i64>) -> Result<(), Failure> {
+        let must_exist = |ttl: i64| self.policy == Policy::Keep || self.policy == Policy::Grant && ttl == 0;
+        let needed = Vec::from_iter(ttls.iter().filter(|(_, ttl)| must_exist(**ttl)).map(|(id, _)| *id));
+        self.look_up(client, needed.clone()).await?;
+        let Some(id) = needed.into_iter().find(|id| !self.exists(*id)) else { return Ok(()) };
+        let grant = if ttls[&id] > 0 { "To grant it again, add --leases=grant. " } else { "" };
+        Err(Failure::error(format!(
+            "the file has keys with the lease {id:016x}, which does not exist. Nothing was written. {grant}To import \
+             such keys without a lease, add --leases=drop. To skip them, add --accept-skipped"
+        )))
+    }
+
+    /// Finds out which of the leases `ids` exist, unless that is known.
+    async fn look_up(&self, client: &Client, mut ids: Vec<i64>) -> Result<(), Status> {
+        ids.retain(|id| !self.known().contains_key(id));
+        for (id, lease) in client.lease_ttls(ids).await? {
+            // A concurrent batch may have granted the lease since.
+            self.known().entry(id).or_insert(lease.ttl >= 0);
         }
         Ok(())
     }
 
-    async fn exists(&mut self, client: &Client, id: i64) -> Result<bool, Status> {
-        let exists = match self.exists.get(&id) {
-            Some(exists) => *exists,
-            None if id == 0 => true,
-            None => client.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false }).await?.ttl >= 0,
-        };
-        self.exists.insert(id, exists);
-        Ok(exists)
-    }
-
-    /// Grants the key's lease if the policy allows it, and returns whether the key can be written.
-    pub(super) async fn provide(&mut self, client: &Client, entry: &Entry) -> Result<bool, Status> {
-        let id = self.of(entry);
-        let mut exists = self.exists(client, id).await?;
-        if !exists && self.policy == Policy::Grant && entry.ttl > 0 {
+    /// Looks up the leases of `entries`, and grants the missing ones if the policy allows it.
+    pub(super) async fn provide(&self, client: &Client, entries: Vec<&Entry>) -> Result<(), Status> {
+        let mut ttls = BTreeMap::new();
+        for entry in entries.into_iter().filter(|entry| self.of(entry) != 0) {
+            ttls.entry(entry.lease).and_modify(|ttl| *ttl = entry.ttl.max(*ttl)).or_insert(entry.ttl);
+        }
+        let ids = Vec::from_iter(ttls.keys().copied());
+        self.look_up(client, ids).await?;
+        ttls.retain(|id, ttl| self.policy == Policy::Grant && *ttl > 0 && !self.exists(*id));
+        let grant = |(id, ttl)| async move {
             if !self.is_dry_run
-                && let Err(status) = client.lease_grant(LeaseGrantRequest { ttl: entry.ttl, id }).await
+                && let Err(status) = client.lease_grant(LeaseGrantRequest { ttl, id }).await
                 && !status.message().ends_with("lease already exists")
             {
                 return Err(status);
             }
-            exists = true;
-        }
-        self.exists.insert(id, exists);
-        Ok(exists)
+            self.known().insert(id, true);
+            Ok(())
+        };
+        overlapping(Vec::from_iter(ttls), grant).await.map(drop)
     }
 
     /// Forgets which leases exist, because one may have ended.
-    pub(super) fn forget(&mut self) {
-        self.exists.clear();
+    pub(super) fn forget(&self) {
+        self.known().clear();
     }
 }

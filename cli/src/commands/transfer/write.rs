@@ -14,7 +14,7 @@ pub(super) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     pub(super) fn new(out: &'a mut dyn Write) -> Self {
-        Self { out: BufWriter::new(out), keys: 0, leased: 0 }
+        Self { out: BufWriter::with_capacity(64 << 10, out), keys: 0, leased: 0 }
     }
 
     pub(super) fn header(&mut self, prefix: &[u8], revision: i64) -> io::Result<()> {

@@ -84,8 +84,8 @@ impl Plan {
     /// Reads all old values into memory, so that a compaction cannot remove them halfway through the writes.
     pub(super) async fn read(history: &History, span: Span) -> Result<Self> {
         let (mut differences, mut steps) = (Differences::new(history, span), Vec::new());
-        while let Some(difference) = differences.next().await? {
-            steps.push(Step::undoing(difference));
+        while let Some(page) = differences.next().await? {
+            steps.extend(page.into_iter().map(Step::undoing));
         }
         Ok(Self { steps, checked: span.last })
     }
@@ -154,7 +154,7 @@ impl Plan {
         }
     }
 
-    /// Returns the positions of the pending steps for one transaction, starting at the position `from`.
+    /// Returns the positions of the pending steps for one round of transactions, starting at the position `from`.
     pub(super) fn batch(&self, from: usize, max_keys: usize) -> Vec<usize> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (position, step) in self.steps.iter().enumerate().skip(from).filter(|(_, it)| it.state == State::Pending) {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb::RangeRequest;
 
 use super::plan::{Plan, State, Step};
+use crate::client::overlapping;
 use crate::commands::values::Decoder;
 use crate::escape;
 use crate::failure::Result;
@@ -60,13 +61,14 @@ impl Action {
 
 /// Compares the current value of each pending key with the value that the undo writes.
 pub(super) async fn diffs(history: &History, plan: &Plan, decoder: Decoder) -> Result<BTreeMap<Bytes, String>> {
-    let mut diffs = BTreeMap::new();
-    for step in plan.pending() {
+    let positions = Vec::from_iter((0..plan.steps.len()).filter(|at| plan.steps[*at].state == State::Pending));
+    let diff = |position: usize| async move {
+        let step = &plan.steps[position];
         let request = RangeRequest { key: step.key.clone(), ..Default::default() };
         let current = if step.guard == 0 { None } else { history.client.range(request).await?.kvs.pop() };
-        diffs.insert(step.key.clone(), decoder.diff(current.as_ref(), step.old.as_ref()));
-    }
-    Ok(diffs)
+        Ok((step.key.clone(), decoder.diff(current.as_ref(), step.old.as_ref())))
+    };
+    Ok(BTreeMap::from_iter(overlapping(positions, diff).await?))
 }
 
 /// Why `step` is skipped, or an empty string if it is not.

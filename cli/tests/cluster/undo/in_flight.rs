@@ -19,7 +19,7 @@ fn directory(shell: Shell<'_>) -> &Path {
 }
 
 /// Relays one connection, and calls `before` with the client's bytes before it passes them on. Returns the endpoint.
-pub(super) fn intercept(shell: Shell, mut before: impl FnMut(Shell, &[u8]) + Send + 'static) -> String {
+pub(crate) fn intercept(shell: Shell, mut before: impl FnMut(Shell, &[u8]) + Send + 'static) -> String {
     let path = directory(shell).join("relay.sock");
     let listener = UnixListener::bind(&path).unwrap();
     let mut server = UnixStream::connect(directory(shell).join("client.sock")).unwrap();

@@ -9,7 +9,7 @@ pub fn quote(bytes: &[u8]) -> String {
             push_char(c, &mut out);
         }
         for byte in chunk.invalid() {
-            out.push_str(&format!("\\x{byte:02x}"));
+            push_hex(*byte, &mut out);
         }
     }
     out.push('"');
@@ -26,22 +26,27 @@ fn push_char(c: char, out: &mut String) {
         '\r' => out.push_str("\\r"),
         '\t' => out.push_str("\\t"),
         '\x0b' => out.push_str("\\v"),
-        '\0'..' ' | '\x7f' => out.push_str(&format!("\\x{:02x}", c as u32)),
-        _ if is_printable(c) => out.push(c),
+        '\0'..' ' | '\x7f' => push_hex(c as u8, out),
+        _ if c.is_ascii() || is_printable(c) => out.push(c),
         _ if (c as u32) < 0x1_0000 => out.push_str(&format!("\\u{:04x}", c as u32)),
         _ => out.push_str(&format!("\\U{:08x}", c as u32)),
     }
 }
 
-/// Returns whether Go prints `c` unescaped. It does so for letters, marks, numbers, symbols and the ASCII space.
+fn push_hex(byte: u8, out: &mut String) {
+    let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
+    out.extend(['\\', 'x', digit(byte >> 4), digit(byte & 15)]);
+}
+
+/// Returns whether Go prints `c`, which is not ASCII, unescaped. It does so for letters, marks, numbers and symbols.
 fn is_printable(c: char) -> bool {
-    if c.is_whitespace() && c != ' ' {
+    if c.is_whitespace() {
         return false;
     }
     // `escape_debug` escapes unprintable characters, but also a leading combining mark. So put a letter first.
     let mut word = String::from("a");
     word.push(c);
-    !word.escape_debug().any(|e| e == '{') || c == '{'
+    !word.escape_debug().any(|e| e == '{')
 }
 
 /// Decodes a string in double quotes or backquotes. Returns `None` unless `text` is exactly one valid quoted string.
