@@ -56,6 +56,10 @@ if [ "${1:-}" = production ]; then
   need go-load
   servers+=(--go-client "$target/clients/go-load")
 fi
+if [ "${1:-}" = cost ] && [ "${BENCH_ONLY:-}" != etcd ]; then
+  need quoratectl quorate-jepsen
+  servers+=(--quoratectl "$QUORATECTL_BIN" --checker "$JEPSEN_BIN")
+fi
 if [ $# -gt 0 ]; then
   "$QUORATE_LOAD_BIN" "$1" --dir "$dir/data" "${servers[@]}" "${@:2}"
   exit

@@ -4,6 +4,7 @@
 mod calls;
 pub(crate) mod client;
 mod fixture;
+mod tools;
 mod watchers;
 
 use std::collections::HashMap;
@@ -39,6 +40,12 @@ pub(crate) struct Flags {
     /// The quorate binary to measure
     #[arg(long, required_unless_present = "etcd")]
     quorate: Option<PathBuf>,
+    /// Also measure this quoratectl, the gRPC proxy of --quorate, and --checker
+    #[arg(long, requires_all = ["quorate", "checker"])]
+    quoratectl: Option<PathBuf>,
+    /// The quorate-jepsen binary to measure
+    #[arg(long, requires = "quoratectl")]
+    checker: Option<PathBuf>,
     /// The etcd binary to measure
     #[arg(long)]
     etcd: Option<PathBuf>,
@@ -80,6 +87,9 @@ pub(crate) async fn cost(flags: &Flags) -> Result<(), Failure> {
             println!("| {} | {answer} | {cpu} | {memory} | {} |", row.name, excess(row.changes_all, small, large));
         }
         println!();
+    }
+    if let (Some(quorate), Some(quoratectl), Some(checker)) = (&flags.quorate, &flags.quoratectl, &flags.checker) {
+        tools::print(flags, tools::Programs { quorate, quoratectl, checker }).await?;
     }
     Ok(())
 }

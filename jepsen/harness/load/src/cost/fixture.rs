@@ -110,7 +110,7 @@ pub(super) async fn revision_of_put(client: &Client, key: &'static str) -> Resul
 }
 
 /// Runs `calls`, up to 64 at a time.
-async fn run_all(client: &Client, calls: impl Iterator<Item = Call>) -> Result<(), Status> {
+pub(super) async fn run_all(client: &Client, calls: impl Iterator<Item = Call>) -> Result<(), Status> {
     let mut running = JoinSet::new();
     for call in calls {
         if running.len() == 64 {
