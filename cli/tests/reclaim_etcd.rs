@@ -1,10 +1,32 @@
 //! Tests `reclaim` on a real etcd cluster, whose files shrink only in a defragmentation.
 
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
+use std::{io, thread};
 
 use quorate_launcher::{ClusterState, Member, Process, arguments, free_port, initial_cluster, programs};
 
 use crate::processes::ctl;
+
+/// Starts a load balancer that gives each connection to the next of `targets`. Returns its address.
+fn balance(targets: [String; 3]) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        for (client, target) in listener.incoming().zip(targets.iter().cycle()) {
+            let (client, server) = (client.unwrap(), TcpStream::connect(target).unwrap());
+            for (mut from, mut to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
+                to.set_nodelay(true).unwrap();
+                thread::spawn(move || {
+                    // Either side may reset its connection.
+                    let _ = io::copy(&mut from, &mut to);
+                    let _ = to.shutdown(Shutdown::Write);
+                });
+            }
+        }
+    });
+    address
+}
 
 #[test]
 #[ignore = "needs etcd"]
@@ -31,7 +53,7 @@ fn etcd_is_defragmented_with_the_leader_last() {
     let mut fill = || {
         let refusal = keys.by_ref().map(|key| put(&all, &key)).find(|(code, _)| {
             // etcd checks its quota against the file, which it writes every 100 ms.
-            std::thread::sleep(Duration::from_millis(100));
+            thread::sleep(Duration::from_millis(100));
             *code != 0
         });
         assert!(refusal.unwrap().1.contains("database space exceeded"));
@@ -51,7 +73,8 @@ fn etcd_is_defragmented_with_the_leader_last() {
     assert!(code == 1 && output.contains("--quota-backend-bytes is 2.0 MB. To find the largest prefixes"), "{output}");
 
     assert_eq!(run(&all, "del /jobs/ --prefix").0, 0);
-    let (code, output) = run(&all, "reclaim --yes");
+    let balancer = balance(members.each_ref().map(|member| member.client_address().to_owned()));
+    let (code, output) = run(&balancer, "reclaim --yes");
     assert!(code == 0 && output.contains("Defragmenting m2.\nDefragmenting m3.\nDefragmenting m1.\n"), "{output}");
     assert_eq!(run(&all, "get --from-key / --keys-only").1, "/shop/1\n\n");
     for member in &members {

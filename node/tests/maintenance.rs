@@ -118,6 +118,27 @@ async fn a_full_store_refuses_writes_until_the_alarm_is_disarmed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the retention"]
+async fn a_member_that_restarts_more_often_than_its_retention_compacts() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = started(&folder, 1, &[("--auto-compaction-retention", "10s")]).remove(0);
+    for _ in 0..2 {
+        node.kv().await.put(put("a", 1)).await.unwrap();
+    }
+    let first = pb::RangeRequest { key: "a".into(), revision: 2, ..Default::default() };
+    for starts in 2..40 {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        if let Err(status) = node.kv().await.range(first.clone()).await {
+            return assert!(status.message().ends_with("has been compacted"), "{status}");
+        }
+        node.kill();
+        node.start();
+        node.wait_ready(starts);
+    }
+    panic!("the member never compacts");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_alarm_stops_writes_and_not_reads() {
     let folder = tempfile::tempdir().unwrap();
     let node = started(&folder, 1, &[]).remove(0);

@@ -107,3 +107,13 @@ async fn leases_are_named_if_they_fill_the_store() {
     let output = check(&server.endpoint, "reclaim", 1);
     assert!(output.contains("too little space was freed") && output.contains(" Leases use "), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_a_port_for_http_is_not_taken_for_etcd() {
+    let folder = tempfile::tempdir().unwrap();
+    let http = format!("--listen-client-http-urls=unix://{}/http.sock", folder.path().display());
+    let server = Server::start_with(folder.path(), "unix", &[QUOTA.to_owned(), http]).await;
+    fill(&server.endpoint, |_| "/jobs/state".to_owned());
+    let output = check(&server.endpoint, "reclaim", 0);
+    assert!(output.contains("The store uses 100 kB.") && !output.contains("Defragmenting"), "{output}");
+}
