@@ -3,8 +3,9 @@
 use bincode::{Decode, Encode};
 
 use crate::Revision;
+use crate::restore::AWAITED;
 
-/// The reason why a request failed. All variants except [`Error::FeatureLevelTooLow`] correspond to an etcd error.
+/// The reason why a request failed. All variants except the last two correspond to an etcd error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
 pub enum Error {
     /// The request's key is empty.
@@ -186,4 +187,7 @@ pub enum Error {
     /// beforehand.
     #[error("etcdserver: not supported until all members of the cluster are upgraded")]
     FeatureLevelTooLow,
+    /// The cluster was started with `--await-restore`, and has not been restored yet.
+    #[error("{AWAITED}, and serves no data until `quoratectl restore` has run")]
+    AwaitsRestore,
 }

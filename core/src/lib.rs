@@ -185,6 +185,7 @@ pub mod replica;
 pub mod request;
 mod reserved;
 pub mod rest;
+pub mod restore;
 pub mod rng;
 pub mod rows;
 #[cfg(not(feature = "mutants"))]

@@ -13,7 +13,7 @@ use crate::auth::Author;
 use crate::blob::Source;
 use crate::command::{Command, Origin, Outcome};
 use crate::error::Error;
-use crate::{BootId, FeatureLevel, LogIndex, archive, quota, v2};
+use crate::{BootId, FeatureLevel, LogIndex, archive, quota, restore, v2};
 
 /// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub enum Operation {
     Archive(Box<archive::Command>),
     /// Changes the rules of the prefix quotas.
     Quota(Box<quota::Command>),
+    /// Takes a step in replacing the data with a backup.
+    Restore(Box<restore::Command>),
 }
 
 impl Operation {
@@ -39,6 +41,7 @@ impl Operation {
             Self::V2(_) => v2::LEVEL,
             Self::Archive(_) => archive::LEVEL,
             Self::Quota(_) => quota::LEVEL,
+            Self::Restore(_) => restore::LEVEL,
         }
     }
 
@@ -75,6 +78,12 @@ impl From<quota::Command> for Operation {
     }
 }
 
+impl From<restore::Command> for Operation {
+    fn from(command: restore::Command) -> Self {
+        Self::Restore(Box::new(command))
+    }
+}
+
 /// The result of an applied [`Operation`]. It is neither stored nor sent to other members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -87,6 +96,8 @@ pub enum OperationResult {
     TooLarge,
     /// The result of [`Operation::Quota`].
     Quota(Result<(), quota::Rejection>),
+    /// The result of [`Operation::Restore`].
+    Restore(Box<restore::Status>),
 }
 
 /// The content of a [`Payload::Command`](crate::entry::Payload::Command).

@@ -55,6 +55,7 @@ mod proposal;
 mod publication;
 mod queue;
 mod read;
+mod restore;
 mod results;
 mod snapshot;
 mod state_hash;
@@ -84,6 +85,7 @@ use priority::Candidacy;
 use proposal::Proposals;
 use publication::Publication;
 use read::Reads;
+use restore::Restores;
 use results::Results;
 use snapshot::SnapshotReceiver;
 use space::Space;
@@ -178,6 +180,7 @@ pub struct Replica {
     revision: Revision,
     compactor: Compactor,
     level: ClusterLevel,
+    restores: Restores,
     /// Set until a member that follows etcd has applied the switch.
     following: Option<Following>,
     /// See [`Replica::fence`].
@@ -192,7 +195,7 @@ crate::at_rest! {
         parts: raft, leading, waiting, proposals, results, publication, reads, polls, leader_requests, leases, membership,
             exclusion, pace, handovers, space, level;
         lasting: config, member, now, status, leader_since, applied, snapshots_sent, hashes,
-            candidacy, revision, compactor, following, is_fenced, traffic, observer;
+            candidacy, revision, compactor, restores, following, is_fenced, traffic, observer;
     }
 }
 
@@ -246,6 +249,7 @@ impl Replica {
             revision: Revision(0),
             compactor: Compactor::new(config.auto_compaction, now),
             level: ClusterLevel::default(),
+            restores: Restores::default(),
             following: None,
             is_fenced: false,
             traffic: Traffic::default(),
@@ -333,7 +337,8 @@ impl Replica {
                 self.consensus(raft::Input::Wake, out);
             }
             io::Input::Applied { applied, durable } => self.applied(applied, durable, out),
-            io::Input::Restored { index, leases, hash, revision, alarms, members, level, .. } => {
+            io::Input::Restored { index, leases, hash, revision, alarms, members, level, restores, .. } => {
+                self.restores.applied(now, restores);
                 self.space.snapshot_installed();
                 self.revision = revision;
                 self.level.applied(level);
@@ -424,6 +429,7 @@ impl Replica {
             self.level.deadline(),
             self.publication.deadline(),
             self.compactor.deadline(),
+            self.restore_deadline(),
             self.exclusion_deadline(),
             self.removal_deadline(),
             self.receiver_deadline(),
@@ -692,6 +698,7 @@ impl Replica {
         }
         self.membership.entry_applied(applied.term);
         self.level.applied(applied.level);
+        self.restores.applied(self.now, applied.restores);
         let has_new_members = applied.members.is_some();
         if let Some(members) = applied.members {
             self.members_changed(members, out);
@@ -758,6 +765,7 @@ impl Replica {
         self.run_leases(out);
         self.run_leader_requests(out);
         self.run_compactor(out);
+        self.run_restore();
         self.publish();
         self.run_exclusion(out);
         self.retry_snapshots(out);

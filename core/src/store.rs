@@ -51,6 +51,7 @@ mod quota;
 mod range;
 mod read_ahead;
 mod records;
+mod restore;
 mod revisions;
 mod rows;
 mod select;
@@ -85,6 +86,7 @@ pub use export::{Change, ChangeSize};
 pub use import::{History, Import, ImportError, Imported, import};
 pub use prefix_quota::{GroupSize, Growth};
 pub use read_ahead::ReadAhead;
+pub use restore::{Backup, batches};
 pub use tombstones::Tombstones;
 pub use value_parts::ValueParts;
 
@@ -216,6 +218,7 @@ pub struct View {
     v2: Arc<crate::v2::State>,
     archive: Arc<crate::archive::State>,
     quotas: Arc<crate::quota::Rules>,
+    restore: Arc<crate::restore::State>,
     state_hash: StateHash,
     /// Set if the view [lacks its keys and leases](View::is_unloaded), to the memory that they still take in the store.
     unloaded_bytes: Option<u64>,
@@ -291,6 +294,7 @@ impl Store {
             v2: Arc::default(),
             archive: Arc::default(),
             quotas: Arc::default(),
+            restore: Arc::default(),
             state_hash: StateHash::NotStarted,
             unloaded_bytes: None,
         };
@@ -348,8 +352,11 @@ impl Store {
     /// Applies committed `entries` in order. Stops before an entry that this build does not support (see
     /// [`io::Batch::too_new`]). `rows` must include the writes of all earlier batches.
     ///
+    /// If clients may restore a backup, divide the entries with [`batches`], and check [`io::Applied::is_restored`].
+    ///
     /// # Panics
-    /// If the entries do not directly follow the applied index, or if an entry cannot be decoded.
+    /// If the entries do not directly follow the applied index, if an entry cannot be decoded, or if the commit of a restore
+    /// is not the only entry.
     pub fn execute(&mut self, entries: &[Entry], rows: &dyn Rows) -> io::Batch {
         apply::apply(self, entries, rows)
     }
@@ -401,9 +408,9 @@ impl Store {
     /// replicated state, so each member compacts at its own pace.
     ///
     /// `pin` is the oldest revision that is still being read. Its rows are kept, and compaction does not finish while
-    /// `pin` is below the compacted revision. No rows are read.
-    pub fn compact_slice(&mut self, _rows: &dyn Rows, keys: usize, pin: Option<Revision>) -> CompactionSlice {
-        compact::slice(self, keys, pin)
+    /// `pin` is below the compacted revision. Only the rows that a restore has left unused are read.
+    pub fn compact_slice(&mut self, rows: &dyn Rows, keys: usize, pin: Option<Revision>) -> CompactionSlice {
+        compact::slice(self, rows, keys, pin)
     }
 
     /// Updates [`View::logical_bytes`] after keys or leases have changed.
@@ -434,7 +441,7 @@ impl Store {
     pub fn check_deep(&self, rows: &dyn Rows) {
         let compacted = self.compaction.finished.unwrap_or(Revision(-1));
         self.view.index.check_deep(compacted);
-        let values = values::Values::stored(rows);
+        let values = self.view.values(rows);
         let mut attached = 0;
         for (key, versions) in self.view.index.all() {
             let key = &key.to_blob();

@@ -187,6 +187,26 @@ impl State {
         index
     }
 
+    /// Replaces the data with that of `backup`, and appends the changes of the rows to `writes`. The users stay if
+    /// authentication is enabled, unless `replaces_users` is set.
+    ///
+    /// The index and the number of ticks move beyond those of both states, so every watch fails and a late tick is void.
+    pub(crate) fn replace(&mut self, backup: Self, replaces_users: bool, writes: &mut Vec<RowWrite>) {
+        if self.is_unused() && backup.is_unused() {
+            return;
+        }
+        writes.extend(self.rows().map(|(key, _)| RowWrite { key, value: None }));
+        let Self { totals, auth, statistics, .. } = core::mem::replace(self, backup);
+        self.totals.index = self.totals.index.max(totals.index) + 1;
+        self.totals.ticks = self.totals.ticks.max(totals.ticks) + 1;
+        (self.history, self.statistics) = (History::default(), statistics);
+        self.history.cleared = self.totals.index;
+        if auth.is_enabled() && !replaces_users {
+            self.auth = auth;
+        }
+        writes.extend(self.rows().map(|(key, value)| RowWrite { key, value: Some(value) }));
+    }
+
     /// Returns the index of the last change to a key or directory.
     #[must_use]
     pub fn index(&self) -> u64 {

@@ -11,7 +11,8 @@ use quorate_core::replica::{Replica, io};
 use quorate_core::rows::MemRows;
 use quorate_core::store::{ReplyLimits, StateHash, Store};
 use quorate_core::{
-    Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Term, archive, quota, v2,
+    Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Revision, Term, archive, quota, restore,
+    v2,
 };
 
 use crate::support::{config, put_request, recovered};
@@ -41,6 +42,9 @@ fn proposals_keep_their_bytes() {
     let revoke = || Operation::V3(Command::LeaseRevoke(LeaseId(1)));
     let flags = archive::Policy { recipients: vec!["k".into()], retention: Some(std::time::Duration::from_secs(9)) };
     let scope = quota::Scope { prefix: b"p".to_vec(), each: true };
+    let size = restore::Size { bytes: 5, index_bytes: 6 };
+    let chunk = restore::Chunk { keys: Vec::new(), items: vec![restore::Item::V2Row("k".into(), "v".into())] };
+    let commit = restore::Command::Commit { id: 4, chunks: 5, revision: Revision(6), replaces_users: true };
     for (provenance, operation, expected) in [
         (
             OWN,
@@ -52,6 +56,17 @@ fn proposals_keep_their_bytes() {
         (OWN, archive::Command::SetTimeline(Term(5), Some(6)).into(), "01 010203 0f 01 05 0106 00"),
         (OWN, archive::Command::EndEncryption.into(), "01 010203 0f 02 00"),
         (OWN, archive::Command::StartEncryption(NodeId(4)).into(), "01 010203 0f 03 04 00"),
+        (OWN, restore::Command::Begin { id: 4, size }.into(), "01 010203 11 00 04 0506 00"),
+        (
+            OWN,
+            restore::Command::Stage { id: 4, sequence: 5, chunk }.into(),
+            "01 010203 11 01 04 05 00 01 05 016b 0176 00",
+        ),
+        (OWN, commit.into(), "01 010203 11 02 04 05 0c 01 00"),
+        (OWN, restore::Command::End { id: 4, reason: restore::Failure::Expired }.into(), "01 010203 11 03 04 01 00"),
+        (OWN, restore::Command::Accept { id: 4, member: NodeId(5) }.into(), "01 010203 11 04 04 05 00"),
+        (OWN, restore::Command::Approve { id: 4 }.into(), "01 010203 11 05 04 00"),
+        (OWN, restore::Command::Await.into(), "01 010203 11 06 00"),
         (OWN, revoke(), "01 010203 0502 00"),
         (OWN, TICK.into(), "01 010203 00 00 06 01010005060e 00 000000 00"),
         (Provenance::Converted(LogIndex(9)), revoke(), "01 000009 0502 00"),

@@ -2,14 +2,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_archive::{Access, Download};
+use quorate_core::restore::AWAITED;
 use quorate_member::archive::{Source as _, read_timelines};
 
 use crate::auth::{secured, token, with};
 use crate::process::{Node, add, cluster, http_get, joiner, metric_in, run, wait_for};
+use crate::restore;
 
 const PUBLIC_KEY: &str = "age1w3yumte47nv0vhgwrtuxm4gcj5qttpq5z7axl92mwrrky2prfg7q7ju6r6";
 
@@ -129,11 +130,12 @@ async fn has_key(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_member_founds_no_cluster_that_its_archive_has_or_may_have() {
+async fn an_empty_member_awaits_the_restore_of_a_cluster_that_its_archive_has_or_may_have() {
     let folder = tempfile::tempdir().unwrap();
     let (archive, away) = (folder.path().join("archive"), folder.path().join("away"));
     let mut node = started(&archive);
     wait_at_least(&node, "restorable_revision", put(&node, "").await).await;
+    let saved = restore::save(&node).await;
     lose_disk(&mut node);
     fs::rename(&archive, &away).unwrap();
     fs::write(&archive, "A file stands for an outage.").unwrap();
@@ -142,10 +144,17 @@ async fn an_empty_member_founds_no_cluster_that_its_archive_has_or_may_have() {
     // A link replaces the file at once, because a missing directory is an empty archive.
     std::os::unix::fs::symlink(&away, folder.path().join("link")).unwrap();
     fs::rename(folder.path().join("link"), &archive).unwrap();
-    assert_eq!(node.wait_end(Duration::from_secs(60)), Some(1));
-    node.wait_log("`quoratectl archive export`");
-    assert!(!node.data_dir().exists());
+    // After a kill, only the mark in the data directory shows that the cluster was lost.
+    node.wait_log("the store is empty");
+    node.kill();
+    node.start_and_wait();
+    assert!(http_get(node.client_port, "/readyz").contains(AWAITED));
+    assert_eq!(fs::read_dir(away.join("heads")).unwrap().count(), 1, "an empty cluster begins no timeline");
+    let revision = restore::restore(&node, &saved).await;
+    assert!(has_key(&node).await);
+    wait_at_least(&node, "restorable_revision", revision).await;
 
+    lose_disk(&mut node);
     node.flag("--initial-cluster-token", "another");
     node.start_and_wait();
     assert!(!has_key(&node).await);
@@ -166,7 +175,8 @@ async fn empty_members_wait_for_one_that_has_data() {
     nodes.iter_mut().for_each(lose_disk);
     nodes.iter_mut().for_each(Node::start);
     nodes.iter().for_each(|node| node.wait_log("has this cluster's history"));
-    assert!(nodes.iter().all(|node| !node.data_dir().exists()));
+    nodes.iter_mut().for_each(|node| node.wait_ready(3));
+    assert!(nodes.iter().all(|node| http_get(node.client_port, "/readyz").contains(AWAITED)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,9 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::quorate::archive::v1::{ArchivePolicyRequest, EndEncryptionRequest};
 use quorate_api::quorate::quota::v1::{ListQuotasRequest, RemoveQuotaRequest, SetQuotaRequest};
+use quorate_api::quorate::restore::v1::{
+    AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest, RestoreStatusRequest, StageRestoreRequest,
+};
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest};
 use quorate_api::quorate::usage::v1::UsageRequest;
 use quorate_api::v3electionpb::election_client::ElectionClient;
@@ -18,6 +21,8 @@ use quorate_api::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, Procl
 use quorate_api::v3lockpb::lock_client::LockClient;
 use quorate_api::v3lockpb::{LockRequest, UnlockRequest};
 use quorate_api::{authpb, etcdserverpb as pb};
+use quorate_core::format::codec;
+use quorate_core::restore::Chunk;
 use quorate_member::service::Method;
 use quorate_server::grpc::METHODS;
 use tonic::transport::Channel;
@@ -250,6 +255,11 @@ fn table() -> Vec<Row> {
         row(pb::StatusRequest {}, ANY_USER),
         row(LevelsRequest {}, ANY_USER),
         row(FinalizeRequest { level: 1 }, ROOT),
+        row(BeginRestoreRequest::default(), ROOT),
+        row(StageRestoreRequest { chunk: codec::encode(&Chunk::default()).0, ..Default::default() }, ROOT),
+        row(AbortRestoreRequest::default(), ROOT),
+        row(CommitRestoreRequest::default(), ROOT),
+        row(RestoreStatusRequest::default(), [OK, INVALID, OK, OK, OK, OK]),
         row(ArchivePolicyRequest {}, ANY_USER),
         row(EndEncryptionRequest {}, ROOT),
         row(SetQuotaRequest { prefix: "q".into(), each: false, limit_bytes: 1 }, ROOT),

@@ -36,6 +36,7 @@ mod online_migration;
 mod permissions;
 mod proxy;
 mod released;
+mod restore;
 mod revocation;
 mod rolling_restart;
 mod single;

@@ -17,7 +17,7 @@ use crate::blob::Source;
 use crate::command::{Command, Origin};
 use crate::entry::{Entry, Payload};
 use crate::format::codec;
-use crate::{Blob, LeaseId, archive, quota, v2};
+use crate::{Blob, LeaseId, archive, quota, restore, v2};
 
 const PUT: u8 = 0;
 const LEASE_GRANT: u8 = 4;
@@ -29,6 +29,10 @@ const MEMBERS: u8 = 14;
 const LAST_V3: u8 = MEMBERS;
 const ARCHIVE: u8 = 15;
 const QUOTA: u8 = 16;
+const RESTORE: u8 = 17;
+/// The tags of [`restore::Command::Commit`] and of the variant after it, which follow [`RESTORE`].
+const RESTORE_COMMIT: u8 = 2;
+const RESTORE_END: u8 = 3;
 
 impl Encode for Operation {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
@@ -41,6 +45,7 @@ impl Encode for Operation {
             }
             Self::Archive(command) => (ARCHIVE, command).encode(encoder),
             Self::Quota(command) => (QUOTA, command).encode(encoder),
+            Self::Restore(command) => (RESTORE, command).encode(encoder),
         }
     }
 }
@@ -52,6 +57,7 @@ impl Decode<Source> for Operation {
             PUT..=LAST_V3 => Command::decode(decoder).map(from_stored),
             ARCHIVE => <(u8, archive::Command)>::decode(decoder).map(|(_, command)| command.into()),
             QUOTA => <(u8, quota::Command)>::decode(decoder).map(|(_, command)| command.into()),
+            RESTORE => <(u8, restore::Command)>::decode(decoder).map(|(_, command)| command.into()),
             _ => Err(DecodeError::Other("unknown operation")),
         }
     }
@@ -73,6 +79,12 @@ pub(crate) fn stored_v2(command: &Command) -> Option<v2::Command> {
 }
 
 impl Entry {
+    /// Returns whether the entry is the commit of a restore. It reads only the first bytes.
+    #[must_use]
+    pub fn commits_restore(&self) -> bool {
+        matches!(&self.payload, Payload::Command(bytes) if commits_restore(bytes))
+    }
+
     /// Returns the entry without the secret of a login token. The secret affects neither the rows nor the state hash.
     #[must_use]
     pub fn without_secret(&self) -> Cow<'_, Self> {
@@ -93,14 +105,25 @@ pub(crate) fn is_about_leases(proposal: &[u8]) -> bool {
     matches!(codec::decode_prefix::<(Provenance, u8)>(proposal), Some((_, LEASE_GRANT..=LEASE_CHECKPOINT)))
 }
 
+/// Returns whether an encoded proposal is the commit of a restore. It reads only the first bytes.
+pub(crate) fn commits_restore(proposal: &[u8]) -> bool {
+    restore_tag(proposal) == Some(RESTORE_COMMIT)
+}
+
+fn restore_tag(proposal: &[u8]) -> Option<u8> {
+    let (_, operation, command) = codec::decode_prefix::<(Provenance, u8, u8)>(proposal)?;
+    (operation == RESTORE).then_some(command)
+}
+
 /// Returns whether a member may look for `entry` in its log before it has applied it. That holds for configurations,
-/// for commands about leases or members, and for v2 commands that went through etcd.
+/// for commands about leases or members, for the commit of a restore, and for v2 commands that went through etcd.
 pub(crate) fn is_inspected_before_apply(entry: &Entry) -> bool {
     let Payload::Command(bytes) = &entry.payload else { return matches!(entry.payload, Payload::Config(_)) };
     match codec::decode_prefix::<(Provenance, u8)>(bytes) {
         Some((provenance, PUT)) if provenance.is_in_etcd() => {
             codec::decode::<Proposal>(bytes.0.clone()).is_ok_and(|it| matches!(it.operation, Operation::V2(_)))
         }
+        Some((_, RESTORE)) => commits_restore(bytes),
         prefix => matches!(prefix, Some((_, LEASE_GRANT..=PUBLISH | MEMBERS))),
     }
 }
@@ -110,7 +133,11 @@ pub(crate) fn is_inspected_before_apply(entry: &Entry) -> bool {
 /// other proposals.
 pub(crate) fn clients_origin(proposal: &Blob) -> Option<Origin> {
     let (Provenance::Quorate(origin), tag) = codec::decode_prefix::<(Provenance, u8)>(proposal)? else { return None };
-    let is_report = matches!(tag, PUBLISH..=CLEAR_ALARM | ARCHIVE)
-        && codec::decode::<Proposal>(proposal.0.clone()).is_ok_and(|it| it.author == Author::Member);
+    let may_be_report = match tag {
+        RESTORE => restore_tag(proposal) >= Some(RESTORE_END),
+        _ => matches!(tag, PUBLISH..=CLEAR_ALARM | ARCHIVE),
+    };
+    let is_report =
+        may_be_report && codec::decode::<Proposal>(proposal.0.clone()).is_ok_and(|it| it.author == Author::Member);
     (!is_report).then_some(origin)
 }

@@ -125,6 +125,8 @@ pub enum Input {
         members: Arc<Members>,
         /// The cluster's feature level in the snapshot.
         level: FeatureLevel,
+        /// The snapshot's [`View::restore_summary`](crate::store::View::restore_summary).
+        restores: crate::restore::Summary,
     },
     /// The applier has read the next chunk of a snapshot, as requested by [`Output::ReadSnapshot`].
     SnapshotRead {

@@ -217,7 +217,8 @@ impl Replica {
         }
     }
 
-    /// Processes the keep-alives for the expired lease `id` again, because the store has refused to revoke it.
+    /// Processes the keep-alives for the expired lease `id` again, because the store has refused to revoke it, or has
+    /// restored it.
     pub(super) fn expiry_refused(&mut self, id: LeaseId) {
         for requester in self.keep_alives().and_then(|it| it.revoking.remove(&id)).unwrap_or_default() {
             self.confirm_leader_request(requester, LeaderRequest::KeepAlive(id));

@@ -10,6 +10,7 @@ use super::lease_log::{Intent, intents};
 use super::{Config, LeaderReply, Replica};
 use crate::command::Command;
 use crate::knob::Knob;
+use crate::operation::encoding::commits_restore;
 use crate::store::{LeaseChange, LeaseRecord};
 use crate::{Instant, LeaseId};
 
@@ -74,7 +75,9 @@ impl Replica {
     pub(super) fn lease_changed(&mut self, change: &LeaseChange, out: &mut Vec<Output>) {
         self.leases.expiry.apply(self.now, change);
         match change {
-            LeaseChange::Granted(_) | LeaseChange::Checkpointed(..) => {}
+            LeaseChange::Checkpointed(..) => {}
+            // A restore may bring back a lease that had expired.
+            LeaseChange::Granted(lease) => self.expiry_refused(lease.id),
             LeaseChange::ExpiryRefused(id) => self.expiry_refused(*id),
             LeaseChange::Revoked(id) => self.lease_revoked(*id, out),
         }
@@ -111,13 +114,17 @@ impl Replica {
     /// Returns those of `ids` that are revoked by commands that are appended or queued, but not yet applied.
     ///
     /// These commands precede anything that the leader proposes now. A client could grant the same lease ID again in
-    /// between, so an expiry or checkpoint for the old lease could hit the new lease.
+    /// between, so an expiry or checkpoint for the old lease could hit the new lease. A restore counts as the revocation
+    /// of all leases.
     fn pending_revocations(&mut self, ids: &[LeaseId]) -> BTreeSet<LeaseId> {
         if ids.is_empty() {
             return BTreeSet::new();
         }
         let Some(leading) = &mut self.leading else { return BTreeSet::new() };
         leading.lease_log.update(&self.raft, self.applied);
+        if leading.lease_log.has_restore() || self.proposals.held_commands().any(|command| commits_restore(command)) {
+            return ids.iter().copied().collect();
+        }
         let queued = self.proposals.held_commands().flat_map(intents);
         let queued: BTreeSet<_> = queued.filter(|(_, intent)| *intent == Intent::Revoke).map(|(id, _)| id).collect();
         ids.iter().copied().filter(|id| queued.contains(id) || leading.lease_log.revokes(*id)).collect()

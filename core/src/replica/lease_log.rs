@@ -33,13 +33,15 @@ pub(super) struct LeaseLog {
     intents: BTreeMap<(LeaseId, LogIndex), Intent>,
     /// The keys of `intents`, in log order.
     by_index: BTreeSet<(LogIndex, LeaseId)>,
+    /// The commits of restores, each of which may replace every lease.
+    restores: BTreeSet<LogIndex>,
     /// The index up to which the log has been searched.
     searched: LogIndex,
 }
 
 crate::at_rest! {
     LeaseLog {
-        temporary: intents, by_index;
+        temporary: intents, by_index, restores;
         lasting: searched;
     }
 }
@@ -50,6 +52,7 @@ impl LeaseLog {
         self.searched = self.searched.max(applied).max(raft.log_start());
         for entry in raft.entries_after(self.searched) {
             self.searched = entry.index;
+            self.restores.extend(entry.commits_restore().then_some(entry.index));
             let Payload::Command(command) = &entry.payload else { continue };
             for (id, intent) in intents(command) {
                 self.intents.insert((id, entry.index), intent);
@@ -60,6 +63,7 @@ impl LeaseLog {
 
     /// Forgets the entries up to `applied`.
     pub(super) fn applied(&mut self, applied: LogIndex) {
+        self.restores.retain(|index| *index > applied);
         while let Some(&(index, id)) = self.by_index.first()
             && index <= applied
         {
@@ -71,6 +75,10 @@ impl LeaseLog {
     /// Returns the index of the last entry up to `through` that can change whether lease `id` exists, or what its TTL
     /// is. `exists` is whether the applied state has the lease.
     pub(super) fn last_change(&self, id: LeaseId, exists: bool, through: LogIndex) -> Option<LogIndex> {
+        // Whether the lease exists after a restore is unknown, so any later entry may change it.
+        if self.restores.first().is_some_and(|first| *first <= through) {
+            return Some(through);
+        }
         // Granting a lease that exists has no effect, and neither has revoking a lease that does not exist.
         let first = if exists { Intent::Revoke } else { Intent::Grant };
         let entries = self.of(id).take_while(|(index, _)| *index <= through).skip_while(|(_, intent)| *intent != first);
@@ -80,6 +88,11 @@ impl LeaseLog {
     /// Returns the last entry that sets or clears the checkpoint of lease `id`.
     pub(super) fn last_checkpoint(&self, id: LeaseId) -> Option<(LogIndex, Intent)> {
         self.of(id).rfind(|(_, intent)| matches!(intent, Intent::SetCheckpoint | Intent::ClearCheckpoint))
+    }
+
+    /// Returns whether an entry may replace all leases.
+    pub(super) fn has_restore(&self) -> bool {
+        !self.restores.is_empty()
     }
 
     /// Returns whether an entry revokes lease `id`.

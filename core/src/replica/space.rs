@@ -96,6 +96,11 @@ impl Space {
         self.follower.state
     }
 
+    /// Returns the latest measurements of the disk and of the index.
+    pub(super) fn measurements(&self) -> (Measurement, Option<IndexUsage>) {
+        (self.own.disk, self.own.index)
+    }
+
     /// Handles [`Input::IndexMeasured`].
     pub(super) fn index_measured(&mut self, index: IndexUsage) {
         self.own.index_measured(index);

@@ -37,7 +37,9 @@ type Answer = (Provenance, Result<OperationResult, Error>);
 /// A batch under construction, together with the store that it changes.
 pub(super) struct Builder<'a> {
     pub(super) store: &'a mut Store,
-    rows: &'a dyn Rows,
+    pub(super) rows: &'a dyn Rows,
+    /// Whether the batch has a single entry.
+    pub(super) is_alone: bool,
     /// The revisions that this batch has completed.
     events: Vec<RevisionEvents>,
     /// The value of [`LogicalSize::removable`](super::quota::LogicalSize::removable) at each revision in `events`.
@@ -69,10 +71,14 @@ pub(super) struct Builder<'a> {
     reply_bytes: u64,
     /// The size of the current entry, of which the keys and values in its command are slices.
     pub(super) entry_bytes: usize,
+    /// The number of keys in the backup, if this batch has restored one.
+    pub(super) restored_keys: Option<u64>,
 }
 
 pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Batch {
+    assert!(!store.view.is_unloaded(), "entries are applied to a store without its keys");
     let mut builder = Builder {
+        is_alone: entries.len() == 1,
         delete_bytes_left: store.delete_bytes_max,
         store,
         rows,
@@ -93,6 +99,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         allowance: Allowance::unlimited(),
         reply_bytes: 0,
         entry_bytes: 0,
+        restored_keys: None,
     };
     let (mut results, mut hashes) = (Vec::new(), Vec::with_capacity(entries.len()));
     let mut too_new = None;
@@ -109,7 +116,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
     if !hashes.is_empty() {
         builder.write_totals();
     }
-    let tombstones = Tombstones::new(builder.tombstones);
+    let (tombstones, is_restored) = (Tombstones::new(builder.tombstones), builder.restored_keys.is_some());
     let Builder { store, events, writes, leases, leases_expired, sessions, alarms_changed, members_changed, .. } =
         builder;
     store.check();
@@ -127,6 +134,8 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         alarmed_bytes: store.alarmed_bytes(),
         members: members_changed.then(|| store.members()),
         level: store.view.feature_level,
+        restores: store.view.restore_summary(),
+        is_restored,
     };
     Batch { applied, events, writes, tombstones, sessions, too_new }
 }
@@ -239,7 +248,11 @@ impl Builder<'_> {
 
     /// Returns a reader for stored values that also sees this batch's changes.
     pub(super) fn values(&self) -> Values<'_> {
-        Values { rows: self.rows, recent: &self.events, current: (self.next_revision(), &self.current) }
+        Values {
+            recent: &self.events,
+            current: (self.next_revision(), &self.current),
+            ..self.store.view.values(self.rows)
+        }
     }
 
     /// The revision that the current entry creates if it changes a key.
@@ -287,7 +300,7 @@ impl Builder<'_> {
         let mut buffer = Vec::with_capacity(events.iter().map(record_bytes).sum());
         let mut ends = [(0, 0); CHANGES_PER_BUFFER];
         for (event, (key_end, end)) in events.iter().zip(&mut ends) {
-            rows::record_into(main, event.sub, &mut buffer);
+            rows::record_into(self.store.view.bank(), main, event.sub, &mut buffer);
             *key_end = buffer.len();
             self.write_value(main, event, removable).encode_into(&mut buffer);
             *end = buffer.len();
@@ -311,7 +324,7 @@ impl Builder<'_> {
                 (digest(&kv.value), u32::try_from(kv.value.len()).expect("checked by the index"));
             let meta = super::index::Meta { create: kv.create_revision, version: kv.version, lease: kv.lease };
             put = Some(Put { meta, value_bytes, digest });
-            self.writes.push(rows::write(rows::value(&kv.key, main, *sub), kv.value.clone()));
+            self.writes.push(rows::write(rows::value(self.store.view.bank(), &kv.key, main, *sub), kv.value.clone()));
             self.hasher.effect(Effect::Put).bytes(&kv.key).i64(meta.create.0).i64(meta.version);
             self.hasher.i64(meta.lease.map_or(0, |lease| lease.0)).u64(digest);
         }
@@ -430,7 +443,7 @@ impl Builder<'_> {
             term: store.applied.1,
             revision: store.view.revision,
             floor: store.view.floor,
-            keys: store.view.index.len(),
+            keys: self.restored_keys.unwrap_or(store.view.index.len()),
             hash: store.hash(),
             feature_level: store.view.feature_level,
             logical_size: store.logical_size,

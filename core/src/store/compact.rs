@@ -12,10 +12,12 @@
 
 use alloc::vec::Vec;
 
+use super::restore::sweep;
 use super::rows::{self, CompactionCursor};
 use super::{CompactionSlice, Store};
-use crate::Revision;
 use crate::format::codec;
+use crate::rows::Rows;
+use crate::{Blob, Revision};
 
 /// This member's progress in physical compaction.
 #[derive(Clone, Debug, Default)]
@@ -23,13 +25,15 @@ pub(super) struct Progress {
     pub(super) cursor: CompactionCursor,
     /// The highest floor for which no rows remain to be deleted.
     pub(super) finished: Option<Revision>,
+    /// The row key from which unused banks may still have rows. See [`sweep`].
+    pub(super) unswept: Option<Blob>,
 }
 
 /// A slice deletes at most this many revisions per key that it may compact. The limit is needed because a single key may
 /// have a million revisions.
 const REMOVALS_PER_KEY: usize = 4;
 
-pub(super) fn slice(store: &mut Store, keys: usize, pin: Option<Revision>) -> CompactionSlice {
+pub(super) fn slice(store: &mut Store, rows: &dyn Rows, keys: usize, pin: Option<Revision>) -> CompactionSlice {
     let (floor, keys) = (store.view.floor, keys.max(1));
     let target = pin.map_or(floor, |pin| pin.min(floor));
     let (mut writes, mut budget) = (Vec::new(), keys.saturating_mul(REMOVALS_PER_KEY));
@@ -37,9 +41,9 @@ pub(super) fn slice(store: &mut Store, keys: usize, pin: Option<Revision>) -> Co
         let Some((key, removed)) = store.view.index.compact(target, budget) else { break };
         budget -= removed.len();
         for rev in removed {
-            writes.push(rows::remove(rows::record(rev.main(), rev.sub())));
+            writes.push(rows::remove(rows::record(store.view.bank(), rev.main(), rev.sub())));
             if !rev.is_tombstone() {
-                writes.push(rows::remove(rows::value(&key, rev.main(), rev.sub())));
+                writes.push(rows::remove(rows::value(store.view.bank(), &key, rev.main(), rev.sub())));
             }
         }
         if budget == 0 {
@@ -56,5 +60,6 @@ pub(super) fn slice(store: &mut Store, keys: usize, pin: Option<Revision>) -> Co
         store.compaction.cursor = CompactionCursor { floor: done, main: done, sub: 0 };
         writes.push(rows::write(rows::compaction_cursor(), codec::encode(&store.compaction.cursor)));
     }
+    let reached = reached && sweep::slice(store, rows, budget, &mut writes);
     CompactionSlice { writes, finished: reached && target == floor }
 }

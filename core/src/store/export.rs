@@ -84,7 +84,7 @@ impl View {
     ) -> (Vec<Change>, Option<(Revision, u32)>) {
         let (mut changes, next) = self.changes_without_values(rows, from, values);
         if values {
-            read_values(rows, &mut puts_by_key(&mut changes), self.floor);
+            read_values(self.values(rows), &mut puts_by_key(&mut changes), self.floor);
         }
         (changes, next)
     }
@@ -104,7 +104,7 @@ impl View {
         let (mut changes, next) = self.changes_without_values(rows, from, true);
         let mut puts = puts_by_key(&mut changes);
         let per_job = puts.len().div_ceil(READ_JOBS).max(1);
-        parallel.map(puts.chunks_mut(per_job).collect(), &|puts| read_values(rows, puts, self.floor));
+        parallel.map(puts.chunks_mut(per_job).collect(), &|puts| read_values(self.values(rows), puts, self.floor));
         (changes, next)
     }
 
@@ -133,13 +133,13 @@ impl View {
         mut visit: impl FnMut((Revision, u32), Record),
     ) -> Option<(Revision, u32)> {
         let (mut count, mut bytes, mut next) = (0, 0, None);
-        let range = [rows::record(from.0, from.1), rows::record(self.revision.next(), 0)];
+        let range = [rows::record(self.bank(), from.0, from.1), rows::record(self.bank(), self.revision.next(), 0)];
         if range[0] >= range[1] {
             return None;
         }
         let is_compacted = self.index.compacted() >= self.floor;
         rows.scan(&range[0], &range[1], &mut |key, row| {
-            let (main, sub) = rows::parse_record(&key[1..]).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
+            let (main, sub) = rows::parse_record(key).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
             if size.is_reached(count, bytes) {
                 next = Some((main, sub));
                 return ControlFlow::Break(());
@@ -201,8 +201,8 @@ fn puts_by_key(changes: &mut [Change]) -> Vec<&mut Change> {
     puts
 }
 
-fn read_values(rows: &dyn Rows, puts: &mut [&mut Change], floor: Revision) {
+fn read_values(values: Values<'_>, puts: &mut [&mut Change], floor: Revision) {
     let mut filled: Vec<(KeyValue, u32)> = puts.iter().map(|put| (put.kv.clone(), put.sub)).collect();
-    Values::stored(rows).fill(&mut filled, floor);
+    values.fill(&mut filled, floor);
     puts.iter_mut().zip(filled).for_each(|(put, (kv, _))| put.kv = kv);
 }

@@ -78,6 +78,7 @@ pub(super) enum Effect {
     V2,
     Archive,
     Quota,
+    Restore,
 }
 
 impl StateHasher {

@@ -120,23 +120,27 @@ impl View {
     ) -> Digest {
         let (mut digest, mut buffer) = (Digest::default(), Vec::new());
         let mut bump_mark = bump_mark.filter(|mark| range.contains(mark));
-        rows.scan(&rows::record(range.start, 0), &rows::record(range.end, 0), &mut |row_key, row| {
-            let (main, sub) =
-                rows::parse_record(&row_key[1..]).unwrap_or_else(|| panic!("row key {row_key:?} is damaged"));
-            let record = Record::decode(row).unwrap_or_else(|| panic!("the record of {main}.{sub} is damaged"));
-            if main <= self.floor {
-                let live = self.index.get(&record.key).and_then(|versions| versions.at(live_at));
-                if live.is_none_or(|rev| (rev.main(), rev.sub()) != (main, sub)) {
-                    return while_wanted(rows);
+        rows.scan(
+            &rows::record(self.bank(), range.start, 0),
+            &rows::record(self.bank(), range.end, 0),
+            &mut |row_key, row| {
+                let (main, sub) =
+                    rows::parse_record(row_key).unwrap_or_else(|| panic!("row key {row_key:?} is damaged"));
+                let record = Record::decode(row).unwrap_or_else(|| panic!("the record of {main}.{sub} is damaged"));
+                if main <= self.floor {
+                    let live = self.index.get(&record.key).and_then(|versions| versions.at(live_at));
+                    if live.is_none_or(|rev| (rev.main(), rev.sub()) != (main, sub)) {
+                        return while_wanted(rows);
+                    }
                 }
-            }
-            if let Some(mark) = bump_mark.take_if(|mark| *mark < main) {
-                etcd_key(mark, 0, false, &mut buffer);
-                digest.update(&buffer);
-            }
-            hash_change((main, sub), &record, parts, &mut buffer, &mut digest);
-            while_wanted(rows)
-        });
+                if let Some(mark) = bump_mark.take_if(|mark| *mark < main) {
+                    etcd_key(mark, 0, false, &mut buffer);
+                    digest.update(&buffer);
+                }
+                hash_change((main, sub), &record, parts, &mut buffer, &mut digest);
+                while_wanted(rows)
+            },
+        );
         if let Some(mark) = bump_mark {
             etcd_key(mark, 0, false, &mut buffer);
             digest.update(&buffer);

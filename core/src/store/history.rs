@@ -6,7 +6,7 @@ use core::ops::ControlFlow;
 use super::range::key_value;
 use super::revisions::Rev;
 use super::rows::{self, Record};
-use super::values::{Values, detach};
+use super::values::detach;
 use super::{Event, RevisionEvents, View};
 use crate::error::Error;
 use crate::request::KeyValue;
@@ -94,7 +94,7 @@ impl View {
         let whole = first.max(self.floor.next());
         let mut found: Vec<RevisionEvents> = Vec::new();
         let (mut bytes, mut earlier_bytes, mut last, mut next_sub) = (0, 0, through, 0);
-        let range = [rows::record(first, 0), rows::record(through.next(), 0)];
+        let range = [rows::record(self.bank(), first, 0), rows::record(self.bank(), through.next(), 0)];
         rows.scan(&range[0], &range[1], &mut |key, row| {
             let (main, sub, record) = parse(key, row);
             if found.last().is_none_or(|events| events.revision != main) {
@@ -135,7 +135,7 @@ impl View {
 
     /// Fills in the values of the events that [`View::history_without_values`] has `found`.
     pub(crate) fn read_values(&self, rows: &dyn Rows, found: &mut [RevisionEvents]) {
-        let values = Values::stored(rows);
+        let values = self.values(rows);
         for event in found.iter_mut().flat_map(|events| &mut events.events).filter(|event| !event.deleted) {
             event.kv.value = values.value(&event.kv.key, event.kv.mod_revision, event.sub);
         }
@@ -145,14 +145,18 @@ impl View {
     /// previous revision.
     pub(crate) fn outline(&self, rows: &dyn Rows, revision: Revision, visit: &mut dyn FnMut(Event, u32)) {
         let mut count = 0;
-        rows.scan(&rows::record(revision, 0), &rows::record(revision.next(), 0), &mut |key, row| {
-            let (main, sub, record) = parse(key, row);
-            assert!(sub == count || main == self.floor, "a record of revision {main} is missing");
-            count += 1;
-            let value_bytes = record.put.map_or(0, |put| put.value_bytes);
-            visit(event(main, sub, record), value_bytes);
-            ControlFlow::Continue(())
-        });
+        rows.scan(
+            &rows::record(self.bank(), revision, 0),
+            &rows::record(self.bank(), revision.next(), 0),
+            &mut |key, row| {
+                let (main, sub, record) = parse(key, row);
+                assert!(sub == count || main == self.floor, "a record of revision {main} is missing");
+                count += 1;
+                let value_bytes = record.put.map_or(0, |put| put.value_bytes);
+                visit(event(main, sub, record), value_bytes);
+                ControlFlow::Continue(())
+            },
+        );
     }
 
     /// Returns the wanted events of `revision`, whose rows must not have been compacted physically. `is_wanted` sees each
@@ -169,7 +173,7 @@ impl View {
             }
         });
         for event in events.iter_mut().filter(|event| !event.deleted) {
-            event.kv.value = Values::stored(rows).value(&event.kv.key, revision, event.sub);
+            event.kv.value = self.values(rows).value(&event.kv.key, revision, event.sub);
         }
         events
     }
@@ -191,7 +195,7 @@ impl View {
         if event.kv.mod_revision <= self.floor {
             return None;
         }
-        let (key, values) = (&event.kv.key, Values::stored(rows));
+        let (key, values) = (&event.kv.key, self.values(rows));
         let known = self.index.get(key).and_then(|versions| versions.former_meta(main, sub));
         let meta = known.unwrap_or_else(|| values.meta(key, main, sub));
         let value = values.replaced_value(key, main, sub);
@@ -202,7 +206,7 @@ impl View {
 
 /// Returns the main revision, the sub revision and the record in a row.
 fn parse(key: &[u8], row: Blob) -> (Revision, u32, Record) {
-    let (main, sub) = rows::parse_record(&key[1..]).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
+    let (main, sub) = rows::parse_record(key).unwrap_or_else(|| panic!("row key {key:?} is damaged"));
     (main, sub, Record::decode(row).unwrap_or_else(|| panic!("the record of {main}.{sub} is damaged")))
 }
 

@@ -21,7 +21,7 @@ use super::hash::{Effect, StateHash, StateHasher, digest};
 use super::index::Meta;
 use super::quota::LogicalSize;
 use super::records::RecordLoader;
-use super::rows::{self, CompactionCursor, LeaseRow, Put, Record, Totals};
+use super::rows::{self, Bank, CompactionCursor, LeaseRow, Put, Record, Totals};
 use super::{LeaseRecord, Members, Store};
 use crate::auth::local_hash;
 use crate::entry::FEATURE_LEVEL;
@@ -143,7 +143,7 @@ pub fn import<H: History>(
     let digest = hash ^ v2.digest() ^ quotas.as_deref().map_or(0, digest);
     let hash = if members.is_some() { StateHash::NotStarted.into() } else { digest };
 
-    let IndexedHistory { store, floor, revision, detached, bump_mark } = &indexed;
+    let IndexedHistory { store, floor, revision, detached, bump_mark, .. } = &indexed;
     let levels = [(!v2.is_unused()).then_some(v2::LEVEL), quotas.is_some().then_some(quota::LEVEL)];
     let totals = Totals {
         index: import.index,
@@ -197,7 +197,7 @@ impl KeptRecords {
 
     fn push(&mut self, revision: Revision, sub: u32, record: &Record) {
         let Some(bytes) = &mut self.0 else { return };
-        let row = [rows::record(revision, sub), record.encode()];
+        let row = [rows::record(Bank::FIRST, revision, sub), record.encode()];
         row.iter().for_each(|part| bytes.put_u32(u32::try_from(part.len()).expect("a key is far smaller than 4 GiB")));
         row.iter().for_each(|part| bytes.put_slice(part));
         self.0.take_if(|bytes| bytes.len() > Self::BYTES_MAX);
@@ -223,7 +223,7 @@ fn records<H: History>(
     let mut written = Ok(());
     let mut record = |revision, sub, record: &Record| {
         if written.is_ok() {
-            written = write(&rows::record(revision, sub), &record.encode());
+            written = write(&rows::record(Bank::FIRST, revision, sub), &record.encode());
         }
     };
     history.changes(&mut |change| {
@@ -235,7 +235,7 @@ fn records<H: History>(
 }
 
 /// Adds the rows of users and roles.
-fn users(auth: &AuthState, state_rows: &mut Vec<(Blob, Blob)>) -> Result<(), ImportError> {
+pub(super) fn users(auth: &AuthState, state_rows: &mut Vec<(Blob, Blob)>) -> Result<(), ImportError> {
     if let Some(name) = auth.users.keys().chain(auth.roles.keys()).find(|name| name.len() > NAME_BYTES_MAX) {
         return Err(ImportError(format!("a user's or a role's name of {} bytes", name.len())));
     }
@@ -262,7 +262,7 @@ fn values<H: History>(history: &H, store: &Store, write: &mut WriteRow<'_, H::Er
     for (key, versions) in store.view.index.all() {
         let key = &key.to_blob();
         for rev in versions.iter().filter(|rev| !rev.is_tombstone()) {
-            if rows::value_into(key, rev.main(), rev.sub(), &mut row) {
+            if rows::value_into(Bank::FIRST, key, rev.main(), rev.sub(), &mut row) {
                 write(&row, &history.value(rev.main(), rev.sub())?)?;
             } else {
                 long.insert((rev, core::mem::take(&mut row)));
@@ -282,7 +282,9 @@ pub(super) struct IndexedHistory {
     pub(super) revision: Revision,
     pub(super) floor: Revision,
     /// The latest put of each key whose lease does not exist.
-    detached: BTreeSet<(Revision, u32)>,
+    pub(super) detached: BTreeSet<(Revision, u32)>,
+    /// The revision of the last change, or 1.
+    pub(super) newest: Revision,
     /// See [`View::bump_mark`](super::View::bump_mark).
     bump_mark: Option<Revision>,
 }
@@ -321,7 +323,8 @@ impl IndexedHistory {
         let orphans = leases.attachments().filter(|(lease, _)| !leases.contains(*lease));
         let detached =
             orphans.filter_map(|(_, key)| store.view.index.live(&key).map(|(rev, _)| (rev.main(), rev.sub())));
-        Ok(Self { detached: detached.collect(), store, revision, floor, bump_mark })
+        let newest = last.map_or(Revision(1), |(main, _)| main);
+        Ok(Self { detached: detached.collect(), newest, store, revision, floor, bump_mark })
     }
 }
 

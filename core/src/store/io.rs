@@ -60,4 +60,9 @@ pub struct Applied {
     pub members: Option<Arc<Members>>,
     /// The cluster's feature level after the batch.
     pub level: FeatureLevel,
+    /// The state of the restores after the batch.
+    pub restores: crate::restore::Summary,
+    /// Whether the batch has replaced the data with a backup. The driver must then commit the writes, and
+    /// [reload](super::Store::reload) the store before it uses the store again.
+    pub is_restored: bool,
 }

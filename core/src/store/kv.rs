@@ -91,7 +91,7 @@ impl Builder<'_> {
     }
 
     fn delete_without_events(&mut self, selections: Vec<Selection>) {
-        let group = Group::new(self.next_revision(), self.changes, selections);
+        let group = Group::new(self.store.view.bank(), self.next_revision(), self.changes, selections);
         let Store { view, logical_size, .. } = &mut *self.store;
         view.index.delete_many(group.keys(), group.main, group.subs.start, |key, (put, meta)| {
             logical_size.delete(key.len(), put.value_bytes());

@@ -101,6 +101,10 @@ fn load_rows(
         store.view.archive = Arc::new(decode("the archive's settings", &row)?);
     }
     store.view.quotas = Arc::new(quotas(rows)?);
+    if let Some(row) = rows.get(&rows::restore()) {
+        store.view.restore = Arc::new(decode("the state of the restores", &row)?);
+        store.compaction.unswept = Some(Blob::EMPTY);
+    }
     each(rows, Kind::Windows, |key, row| {
         let (member, boot) = rows::parse_window(key).ok_or(Damage::RowKey("a deduplication window"))?;
         store.dedup.restore(member, boot, decode("a deduplication window", &row)?);

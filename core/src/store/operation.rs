@@ -7,7 +7,7 @@ use crate::auth::Author;
 use crate::command::{Command, Outcome};
 use crate::error::Error;
 use crate::operation::{Operation, OperationResult, Provenance};
-use crate::{LogIndex, v2};
+use crate::{LogIndex, restore, v2};
 
 impl Operation {
     /// Returns the permission that the author of this operation needs.
@@ -17,7 +17,7 @@ impl Operation {
             Self::V3(command) => Need::Command(command),
             // The v2 API has its own users. As in etcd, the member that receives a request checks their permissions.
             Self::V2(_) => Need::Nothing,
-            Self::Archive(_) | Self::Quota(_) => Need::Root,
+            Self::Archive(_) | Self::Quota(_) | Self::Restore(_) => Need::Root,
         }
     }
 
@@ -28,7 +28,16 @@ impl Operation {
 
     /// Returns whether this operation may change the data, but adds none.
     pub(crate) fn only_removes_data(&self) -> bool {
-        matches!(self.impact(), Impact { changes: true, grows: false })
+        !matches!(self, Self::Restore(_)) && matches!(self.impact(), Impact { changes: true, grows: false })
+    }
+
+    /// Returns whether this operation changes something that a restore replaces.
+    fn changes_restored_state(&self) -> bool {
+        match self {
+            Self::V3(Command::Auth(_)) | Self::V2(_) | Self::Quota(_) => true,
+            Self::V3(command) => v3_impact(command).changes,
+            Self::Archive(_) | Self::Restore(_) => false,
+        }
     }
 
     /// Returns the effects that decide which alarms block this operation.
@@ -40,6 +49,11 @@ impl Operation {
                 grows: command.cost() > 0,
             },
             Self::Archive(_) | Self::Quota(_) => Impact { changes: false, grows: false },
+            // A restore replaces the data, so it may end NOSPACE. Each member checks its own room.
+            Self::Restore(command) => {
+                use restore::Command::{Begin, Commit, Stage};
+                Impact { changes: matches!(**command, Begin { .. } | Stage { .. } | Commit { .. }), grows: false }
+            }
         }
     }
 }
@@ -66,6 +80,9 @@ impl Builder<'_> {
 
     /// Executes an authorized operation, unless an alarm blocks it.
     pub(super) fn execute(&mut self, operation: Operation, index: LogIndex) -> Result<OperationResult, Error> {
+        if self.store.view.restore.is_awaited() && operation.changes_restored_state() {
+            return Err(Error::AwaitsRestore);
+        }
         if let Err(refusal) = self.store.view.check_alarms(&operation) {
             if let Operation::V3(Command::LeaseExpire(ids)) = operation {
                 self.leases.extend(ids.into_iter().map(LeaseChange::ExpiryRefused));
@@ -80,6 +97,7 @@ impl Builder<'_> {
                 Ok(OperationResult::V3(Outcome::Done))
             }
             Operation::Quota(command) => Ok(OperationResult::Quota(self.quota_command(*command))),
+            Operation::Restore(command) => Ok(OperationResult::Restore(self.restore_command(*command, index).into())),
         }
     }
 }

@@ -37,6 +37,11 @@ pub(super) fn cost(key: usize, value: usize) -> u64 {
 }
 
 impl LogicalSize {
+    /// Returns the counts of a store without history, whose keys have this total [`cost`].
+    pub(super) fn of_live_keys(bytes: u64) -> Self {
+        Self { written: bytes, ..Self::default() }
+    }
+
     /// Returns the logical size of the retained history.
     pub(super) fn kept(&self) -> u64 {
         self.written - self.freed

@@ -6,7 +6,6 @@
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-use super::values::Values;
 use super::{RevisionEvents, View, rows};
 use crate::request::KeyValue;
 use crate::rows::Rows;
@@ -61,7 +60,7 @@ impl ReadAhead {
         wanted.dedup_by_key(|put| place(put));
         self.values.retain(|(held, _)| wanted.binary_search_by_key(held, place).is_ok());
         wanted.retain(|put| self.get(place(put)).is_none());
-        Values::stored(&Self::default().over(rows)).fill(&mut wanted, view.floor);
+        view.values(&Self::default().over(rows)).fill(&mut wanted, view.floor);
         self.values.extend(wanted.into_iter().map(|put| (place(&put), put.0.value)));
         self.values.sort_by_key(|(place, _)| *place);
     }

@@ -22,7 +22,7 @@ use super::Store;
 use super::damage::Damage;
 use super::index::{Entries, Index, Meta, Newest};
 use super::revisions::Rev;
-use super::rows::{self, Record};
+use super::rows::{self, Bank, Record};
 use crate::knob::Knob;
 use crate::parallel::Parallel;
 use crate::request::KeyRange;
@@ -75,7 +75,7 @@ pub(super) fn load(
     parallel: &impl Parallel,
 ) -> Result<(), Damage> {
     let (revision, floor) = (store.view.revision, floor(store.view.floor));
-    let ranges = rows::record_ranges(rows, revision);
+    let ranges = rows::record_ranges(rows, store.view.bank(), revision);
     let bounds = Bounds::new(sample(rows, &ranges, buckets::samples_for(live)));
     let staging = Staging { bytes: AtomicUsize::new(0), bytes_max: parallel.staging_bytes() };
     let ranges = parallel.map(ranges, &|(from, to)| Range::read(rows, &from, &to, &bounds, &staging, revision, floor));
@@ -298,18 +298,18 @@ fn add_later(
     mut later: &mut [Span],
     parallel: &impl Parallel,
 ) -> Result<(), Damage> {
-    let floor = floor(store.view.floor);
+    let (floor, bank) = (floor(store.view.floor), store.view.bank());
     let total: usize = later.iter().map(|span| span.records as usize).sum();
     let records_max = (total / CHUNKS_MIN).clamp(Knob::LoadSpanRecords.or(SPAN_RECORDS) as usize, CHUNK_RECORDS);
     while !later.is_empty() {
         let jobs = (0..CHUNKS_AT_ONCE).map_while(|_| take_spans(&mut later, records_max)).collect();
-        for mut read in parallel.map(jobs, &|spans| read_sorted(rows, spans, records_max)) {
+        for mut read in parallel.map(jobs, &|spans| read_sorted(rows, bank, spans, records_max)) {
             // With long keys, a chunk fills up before it has read all its records.
             loop {
                 let (chunk, rest) = read?;
                 let Some(through) = chunk.items().last().map(|item| item.last().main()) else { break };
                 chunk.iter().try_for_each(|(key, next)| add(store, key, *next, through, floor))?;
-                read = read_sorted(rows, rest, records_max);
+                read = read_sorted(rows, bank, rest, records_max);
             }
         }
     }
@@ -330,13 +330,14 @@ fn take_spans<'a>(spans: &mut &'a mut [Span], records_max: usize) -> Option<&'a 
 /// Reads as many of the records in `later` as fit in a chunk, sorted by key. Also returns the records that did not fit.
 fn read_sorted<'a>(
     rows: &dyn Rows,
+    bank: Bank,
     mut later: &'a mut [Span],
     records_max: usize,
 ) -> Result<(Chunk, &'a mut [Span]), Damage> {
     let mut chunk = Chunk::default();
     while let Some(&first) = later.first().filter(|_| !is_full(&chunk, records_max)) {
         let (mut passed, mut result) = (0, Ok(()));
-        rows::records_from(rows, (first.main, first.sub), &mut |key, row| {
+        rows::records_from(rows, bank, (first.main, first.sub), &mut |key, row| {
             result = parse(key, row).map(|(place, record)| {
                 if place < (later[0].main, later[0].sub) {
                     passed += 1;
@@ -411,7 +412,7 @@ impl RecordLoader {
 }
 
 fn parse(key: &[u8], row: Blob) -> Result<(Place, Record), Damage> {
-    let (main, sub) = rows::parse_record(&key[1..]).ok_or(Damage::RowKey("a record"))?;
+    let (main, sub) = rows::parse_record(key).ok_or(Damage::RowKey("a record"))?;
     let record = Record::decode(row).ok_or(Damage::MalformedRecord { main, sub })?;
     Ok(((main, sub), record))
 }

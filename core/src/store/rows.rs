@@ -17,10 +17,13 @@
 //! | `0c` `02` | the revision of the [bump mark](super::View::bump_mark) |
 //! | `0c` `03` | the [settings of the continuous backup](crate::archive::State) |
 //! | `0c` `04` | the [rules of the prefix quotas](crate::quota::Rules) |
+//! | `0c` `05` | the [state of the restores](crate::restore::State) |
 //! | `0d`, `0e` | the data of the [v2 API](crate::v2) |
 //! | `10` main sub | a [`Record`]: a put or delete of one key, without the value |
 //! | `20` key main sub | the value of a put, if its key fits in a row key |
 //! | `21` main sub | the value of a put whose key is longer |
+//! | `40` bank `01` sequence | the parts of a staged chunk other than its keys |
+//! | `40` bank `10`, `20` or `21` ... | the records and values in a later [`Bank`] |
 //!
 //! Numbers in row keys are big-endian, so records are sorted by revision. Values are sorted by key, the order in which a
 //! range reads them. A client's key is escaped within a row key, so that the order is preserved and no key is a prefix
@@ -52,6 +55,9 @@ const CLUSTER: u8 = 0x0c;
 const RECORD: u8 = 0x10;
 const VALUE: u8 = 0x20;
 const LONG_VALUE: u8 = 0x21;
+const BANK: u8 = 0x40;
+/// The tag of a staged chunk's items, after a bank's prefix.
+const ITEMS: u8 = 0x01;
 /// The second byte of a removed member's row key, after [`CLUSTER`].
 const REMOVED: u8 = 0x01;
 /// The second byte of the bump mark's row key, after [`CLUSTER`].
@@ -60,6 +66,44 @@ const BUMP_MARK: u8 = 0x02;
 const ARCHIVE: u8 = 0x03;
 /// The second byte of the row key of the prefix quotas, after [`CLUSTER`].
 const QUOTAS: u8 = 0x04;
+/// The second byte of the row key of the restores' state, after [`CLUSTER`].
+const RESTORE: u8 = 0x05;
+
+/// A separate set of records and values. Each online restore fills a new bank, while clients still use the previous one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Bank(pub(super) u32);
+
+impl Bank {
+    /// The bank of a store that was never restored online. Its row keys have no prefix.
+    pub(super) const FIRST: Self = Self(0);
+    const PREFIX_BYTES: usize = 5;
+
+    /// Appends the bank's prefix and `tag` to `row`.
+    #[inline]
+    fn tag_into(self, tag: u8, row: &mut Vec<u8>) {
+        if self != Self::FIRST {
+            row.push(BANK);
+            row.extend_from_slice(&self.0.to_be_bytes());
+        }
+        row.push(tag);
+    }
+
+    fn tag(self, tag: u8) -> Blob {
+        let mut row = Vec::new();
+        self.tag_into(tag, &mut row);
+        row.into()
+    }
+
+    /// Returns a row key that lies between the rows of the previous bank and those of this one, which is not the first.
+    pub(super) fn start(self) -> Blob {
+        self.tag(0)
+    }
+}
+
+/// Returns the range of the row keys in [`Bank::FIRST`].
+pub(super) fn first_bank() -> (Blob, Blob) {
+    (Bank::FIRST.tag(RECORD), Bank::FIRST.tag(LONG_VALUE + 1))
+}
 
 /// The global values of the state after the last applied batch.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -281,38 +325,46 @@ pub(super) fn quotas() -> Blob {
     Blob(Bytes::from_static(&[CLUSTER, QUOTAS]))
 }
 
+pub(super) fn restore() -> Blob {
+    Blob(Bytes::from_static(&[CLUSTER, RESTORE]))
+}
+
+pub(super) fn items(bank: Bank, sequence: u64) -> Blob {
+    [&bank.tag(ITEMS)[..], &sequence.to_be_bytes()].concat().into()
+}
+
 pub(super) fn bump_mark() -> Blob {
     Blob(Bytes::from_static(&[CLUSTER, BUMP_MARK]))
 }
 
-pub(super) fn record(main: Revision, sub: u32) -> Blob {
-    let mut key = Vec::with_capacity(13);
-    record_into(main, sub, &mut key);
+pub(super) fn record(bank: Bank, main: Revision, sub: u32) -> Blob {
+    let mut key = Vec::with_capacity(Bank::PREFIX_BYTES + 13);
+    record_into(bank, main, sub, &mut key);
     Blob::from(key)
 }
 
 /// Appends the row key of the record at (`main`, `sub`) to `out`.
-pub(super) fn record_into(main: Revision, sub: u32, out: &mut Vec<u8>) {
-    out.push(RECORD);
+pub(super) fn record_into(bank: Bank, main: Revision, sub: u32, out: &mut Vec<u8>) {
+    bank.tag_into(RECORD, out);
     revision(main, sub, out);
 }
 
 /// Returns the row key for the value of the put of `key` at (`main`, `sub`).
-pub(super) fn value(key: &[u8], main: Revision, sub: u32) -> Blob {
-    let mut row = Vec::with_capacity(1 + key.len() + 2 + 12);
-    value_into(key, main, sub, &mut row);
+pub(super) fn value(bank: Bank, key: &[u8], main: Revision, sub: u32) -> Blob {
+    let mut row = Vec::with_capacity(Bank::PREFIX_BYTES + 1 + key.len() + 2 + 12);
+    value_into(bank, key, main, sub, &mut row);
     Blob::from(row)
 }
 
 /// Writes the row key of a put's value into `row`, replacing its contents. Returns whether the row is sorted by `key`,
 /// which is not the case for long keys.
-pub(super) fn value_into(key: &[u8], main: Revision, sub: u32, row: &mut Vec<u8>) -> bool {
+pub(super) fn value_into(bank: Bank, key: &[u8], main: Revision, sub: u32, row: &mut Vec<u8>) -> bool {
     row.clear();
-    row.push(VALUE);
+    bank.tag_into(VALUE, row);
     let fits = escape(key, row);
     if !fits {
         row.clear();
-        row.push(LONG_VALUE);
+        bank.tag_into(LONG_VALUE, row);
     }
     revision(main, sub, row);
     fits
@@ -320,25 +372,25 @@ pub(super) fn value_into(key: &[u8], main: Revision, sub: u32, row: &mut Vec<u8>
 
 /// Whether `row` is the row key of a value.
 pub(super) fn is_value(row: &[u8]) -> bool {
-    matches!(row.first(), Some(&(VALUE | LONG_VALUE)))
+    matches!(row, [VALUE | LONG_VALUE, ..] | [BANK, _, _, _, _, VALUE | LONG_VALUE, ..])
 }
 
 /// Returns the main and sub revision in the row key of a value.
 pub(super) fn parse_value(row: &[u8]) -> Option<(Revision, u32)> {
-    parse_record(row.last_chunk::<12>()?)
+    parse_place(row.last_chunk::<12>()?)
 }
 
 /// Returns ascending row keys that enclose all values. They divide the values at the short, ascending `keys`, and where the
 /// values of long keys begin.
-pub(super) fn value_bounds(keys: &[Vec<u8>]) -> Vec<Blob> {
-    let inner = keys.iter().map(|key| value(key, Revision(0), 0));
-    let long = [LONG_VALUE, LONG_VALUE + 1].map(|tag| Blob::copy(&[tag]));
-    [Blob::copy(&[VALUE])].into_iter().chain(inner).chain(long).collect()
+pub(super) fn value_bounds(bank: Bank, keys: &[Vec<u8>]) -> Vec<Blob> {
+    let inner = keys.iter().map(|key| value(bank, key, Revision(0), 0));
+    let long = [LONG_VALUE, LONG_VALUE + 1].map(|tag| bank.tag(tag));
+    [bank.tag(VALUE)].into_iter().chain(inner).chain(long).collect()
 }
 
 /// Whether the rows of the values of `key` are sorted by key, which is not the case for long keys.
-pub(super) fn is_sorted_by_key(key: &[u8]) -> bool {
-    key.len() < ROW_KEY_BYTES_MAX / 4 || value_into(key, Revision(0), 0, &mut Vec::new())
+pub(super) fn is_sorted_by_key(bank: Bank, key: &[u8]) -> bool {
+    key.len() < ROW_KEY_BYTES_MAX / 4 || value_into(bank, key, Revision(0), 0, &mut Vec::new())
 }
 
 /// Appends the escaped `key` to `row`. Stops and returns `false` if the result is too long for a row key.
@@ -402,31 +454,37 @@ pub(super) fn all(rows: &dyn Rows, kind: Kind, mut visit: impl FnMut(&[u8], Blob
 
 /// Splits the records into consecutive row key ranges. They have roughly equal sizes if the backend can divide its rows,
 /// and otherwise cover equally many revisions up to `newest`.
-pub(super) fn record_ranges(rows: &dyn Rows, newest: Revision) -> Vec<(Blob, Blob)> {
+pub(super) fn record_ranges(rows: &dyn Rows, bank: Bank, newest: Revision) -> Vec<(Blob, Blob)> {
     const PARTS: i64 = 16;
     /// A part with fewer revisions is not worth a job of its own.
     const PART_MIN: i64 = 1000;
-    let (from, to) = ([RECORD], [RECORD + 1]);
+    let (from, to) = (bank.tag(RECORD), bank.tag(RECORD + 1));
     let mut bounds = rows.divide(&from, &to);
     if bounds.is_empty() && newest.0 >= PARTS * PART_MIN {
-        bounds = (1..PARTS).map(|part| record(Revision(newest.0 / PARTS * part), 0)).collect();
+        bounds = (1..PARTS).map(|part| record(bank, Revision(newest.0 / PARTS * part), 0)).collect();
     }
-    bounds.insert(0, Blob::copy(&from));
-    bounds.push(Blob::copy(&to));
+    bounds.insert(0, from);
+    bounds.push(to);
     bounds.windows(2).map(|range| (range[0].clone(), range[1].clone())).collect()
 }
 
 /// Calls `visit` for every record from (`main`, `sub`) onwards.
 pub(super) fn records_from(
     rows: &dyn Rows,
+    bank: Bank,
     (main, sub): (Revision, u32),
     visit: &mut dyn FnMut(&[u8], Blob) -> core::ops::ControlFlow<()>,
 ) {
-    rows.scan(&record(main, sub), &[RECORD + 1], visit);
+    rows.scan(&record(bank, main, sub), &bank.tag(RECORD + 1), visit);
 }
 
-/// Parses the revision from a record's row key, given without its first byte.
+/// Parses the revision from a record's row key.
 pub(super) fn parse_record(key: &[u8]) -> Option<(Revision, u32)> {
+    let ([RECORD, place @ ..] | [BANK, _, _, _, _, RECORD, place @ ..]) = key else { return None };
+    parse_place(place)
+}
+
+fn parse_place(key: &[u8]) -> Option<(Revision, u32)> {
     let (main, sub) = key.split_first_chunk::<8>()?;
     Some((Revision(i64::from_be_bytes(*main)), u32::from_be_bytes(sub.try_into().ok()?)))
 }
@@ -522,7 +580,7 @@ mod tests {
             revisions in (2_i64..300, 2_i64..300, 0_u32..3, 0_u32..3),
         ) {
             let (main_a, main_b, sub_a, sub_b) = revisions;
-            let rows = value(&a, Revision(main_a), sub_a).cmp(&value(&b, Revision(main_b), sub_b));
+            let rows = value(Bank::FIRST, &a, Revision(main_a), sub_a).cmp(&value(Bank::FIRST, &b, Revision(main_b), sub_b));
             prop_assert_eq!(rows, (&a, main_a, sub_a).cmp(&(&b, main_b, sub_b)));
         }
     }
@@ -549,9 +607,14 @@ mod tests {
             (downgrade(), "0b"),
             (archive(), "0c 03"),
             (quotas(), "0c 04"),
-            (record(Revision(258), 3), "10 0000000000000102 00000003"),
-            (value(b"a\0b", Revision(258), 3), "20 61 00ff 62 0000 0000000000000102 00000003"),
-            (value(&vec![b'x'; 65_521], Revision(258), 3), "21 0000000000000102 00000003"),
+            (record(Bank::FIRST, Revision(258), 3), "10 0000000000000102 00000003"),
+            (record(Bank(7), Revision(258), 3), "40 00000007 10 0000000000000102 00000003"),
+            (value(Bank(7), b"a", Revision(258), 3), "40 00000007 20 61 0000 0000000000000102 00000003"),
+            (value(Bank(7), &vec![b'x'; 65_516], Revision(258), 3), "40 00000007 21 0000000000000102 00000003"),
+            (items(Bank(7), 9), "40 00000007 01 0000000000000009"),
+            (restore(), "0c 05"),
+            (value(Bank::FIRST, b"a\0b", Revision(258), 3), "20 61 00ff 62 0000 0000000000000102 00000003"),
+            (value(Bank::FIRST, &vec![b'x'; 65_521], Revision(258), 3), "21 0000000000000102 00000003"),
         ];
         for (key, bytes) in keys {
             assert_eq!(hex(&key), bytes.replace(' ', ""));
@@ -603,11 +666,11 @@ mod tests {
     fn keys_of_any_length_have_a_row_that_a_backend_can_store() {
         for len in [1, 32_000, 32_761, 65_520, 65_521, 65_535, 65_536, 1 << 20] {
             for byte in [0, b'x'] {
-                let row = value(&vec![byte; len], Revision(i64::MAX), u32::MAX);
+                let row = value(Bank::FIRST, &vec![byte; len], Revision(i64::MAX), u32::MAX);
                 assert!(row.len() <= ROW_KEY_BYTES_MAX, "{len} bytes of {byte}: {} bytes", row.len());
             }
         }
-        assert_eq!(value(&[b'x'; 65_520], Revision(2), 0).len(), ROW_KEY_BYTES_MAX);
-        assert_eq!(value(&[0; 32_760], Revision(2), 0).len(), ROW_KEY_BYTES_MAX);
+        assert_eq!(value(Bank::FIRST, &[b'x'; 65_520], Revision(2), 0).len(), ROW_KEY_BYTES_MAX);
+        assert_eq!(value(Bank::FIRST, &[0; 32_760], Revision(2), 0).len(), ROW_KEY_BYTES_MAX);
     }
 }

@@ -8,7 +8,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::rows::{self, Record};
+use super::rows::{self, Bank, Record};
 use crate::rows::RowWrite;
 use crate::tree::{Key, Selection};
 use crate::{Blob, Revision};
@@ -28,6 +28,7 @@ pub struct Tombstones {
 /// The keys of one range delete or lease revocation. They have consecutive sub revisions.
 #[derive(Debug)]
 pub(super) struct Group {
+    bank: Bank,
     pub(super) main: Revision,
     pub(super) subs: Range<u32>,
     selections: Box<[Selection]>,
@@ -39,14 +40,14 @@ pub(super) struct Group {
 
 impl Group {
     /// Numbers the keys of `selections`, which must not be empty, from `first_sub` on.
-    pub(super) fn new(main: Revision, first_sub: u32, selections: Vec<Selection>) -> Self {
+    pub(super) fn new(bank: Bank, main: Revision, first_sub: u32, selections: Vec<Selection>) -> Self {
         let mut subs = first_sub..first_sub;
         let mut first_subs = Vec::with_capacity(selections.len());
         for keys in &selections {
             first_subs.push(subs.end);
             subs.end = subs.end.checked_add(keys.len()).expect("a request changes fewer than 2^32 keys");
         }
-        Self { main, subs, selections: selections.into(), first_subs: first_subs.into(), removable: 0 }
+        Self { bank, main, subs, selections: selections.into(), first_subs: first_subs.into(), removable: 0 }
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Key<'_>> {
@@ -55,7 +56,8 @@ impl Group {
 
     /// Returns the keys with their sub revisions, beginning with the selection that contains the row `from`.
     fn keys_near<'a>(&'a self, from: &[u8]) -> impl Iterator<Item = (Key<'a>, u32)> + use<'a> {
-        let at = self.first_subs.partition_point(|sub| *rows::record(self.main, *sub) <= *from).saturating_sub(1);
+        let at =
+            self.first_subs.partition_point(|sub| *rows::record(self.bank, self.main, *sub) <= *from).saturating_sub(1);
         self.selections[at..].iter().flat_map(Selection::iter).zip(self.first_subs[at]..)
     }
 }
@@ -84,10 +86,12 @@ impl Tombstones {
 
     /// Returns the keys and values of the rows in `from..to`, in ascending order. Without `to`, the range has no end.
     pub fn rows<'a>(&'a self, from: &'a [u8], to: Option<&'a [u8]>) -> impl Iterator<Item = (Blob, Blob)> {
-        let is_before = |group: &Group| *rows::record(group.main, group.subs.end - 1) < *from;
+        let is_before = |group: &Group| *rows::record(group.bank, group.main, group.subs.end - 1) < *from;
         let changes = self.groups[self.groups.partition_point(is_before)..].iter().flat_map(move |group| {
             let removable = |sub| if sub == group.subs.start { group.removable } else { 0 };
-            group.keys_near(from).map(move |(key, sub)| (rows::record(group.main, sub), key, removable(sub)))
+            group
+                .keys_near(from)
+                .map(move |(key, sub)| (rows::record(group.bank, group.main, sub), key, removable(sub)))
         });
         changes
             .skip_while(move |(row, ..)| **row < *from)

@@ -9,7 +9,7 @@ use core::ops::ControlFlow::{Break, Continue};
 
 use super::View;
 use super::revisions::Rev;
-use super::rows;
+use super::rows::{self, Bank};
 use crate::knob::Knob;
 use crate::rows::Rows;
 use crate::tree::Finder;
@@ -30,6 +30,7 @@ pub(super) fn scan_cost(bytes: u32) -> u64 {
 /// Consecutive ranges that together hold the rows of all values. The last has the values of very long keys.
 #[derive(Debug)]
 pub struct ValueParts {
+    pub(super) bank: Bank,
     finder: Finder,
     /// The first row key of each part, and the end of the last part.
     bounds: Vec<Blob>,
@@ -61,7 +62,8 @@ impl ValueParts {
         }
         // The last cost makes a reader prefer lookups for very long keys, whose rows are in revision order anyway.
         costs.extend([cost, u64::MAX]);
-        Self { finder: Finder::new(&keys), bounds: rows::value_bounds(&keys), costs }
+        let bank = view.bank();
+        Self { bank, finder: Finder::new(&keys), bounds: rows::value_bounds(bank, &keys), costs }
     }
 
     /// Returns an empty `T` for each part.
@@ -75,7 +77,7 @@ impl ValueParts {
 
     /// Returns the part that has the values of `key`.
     pub(super) fn of(&self, key: &[u8]) -> usize {
-        if rows::is_sorted_by_key(key) { self.finder.count_through(key) } else { self.len() - 1 }
+        if rows::is_sorted_by_key(self.bank, key) { self.finder.count_through(key) } else { self.len() - 1 }
     }
 
     /// Returns the [`scan_cost`] of all rows in `part`.

@@ -5,8 +5,8 @@ use core::ops::ControlFlow;
 
 use super::allowance::Allowance;
 use super::index::Meta;
-use super::rows::{self, Record};
-use super::{Event, RevisionEvents};
+use super::rows::{self, Bank, Record};
+use super::{Event, RevisionEvents, View};
 use crate::knob::Knob;
 use crate::request::KeyValue;
 use crate::rows::{Rows, map_jobs};
@@ -17,6 +17,7 @@ use crate::{Blob, Revision};
 #[derive(Clone, Copy)]
 pub(super) struct Values<'a> {
     pub(super) rows: &'a dyn Rows,
+    pub(super) bank: Bank,
     /// The completed revisions of the batch under construction, ascending and without gaps. They are not in `rows` yet.
     pub(super) recent: &'a [RevisionEvents],
     /// The revision in progress, and its changes so far.
@@ -76,10 +77,17 @@ fn is_gap(before: &KeyValue, after: &KeyValue, is_queue: bool, floor: Revision) 
     (has_lost_versions || has_lost_keys) && before.key != after.key
 }
 
+impl View {
+    /// Returns a reader for this view's values, which are all in `rows`.
+    pub(super) fn values<'a>(&self, rows: &'a dyn Rows) -> Values<'a> {
+        Values::stored(rows, self.bank())
+    }
+}
+
 impl<'a> Values<'a> {
     /// Returns a reader for a published state, whose values are all in `rows`.
-    pub(super) fn stored(rows: &'a dyn Rows) -> Self {
-        Self { rows, recent: &[], current: (Revision(i64::MAX), &[]) }
+    pub(super) fn stored(rows: &'a dyn Rows, bank: Bank) -> Self {
+        Self { rows, bank, recent: &[], current: (Revision(i64::MAX), &[]) }
     }
 
     /// Returns the value of the put of `key` at (`main`, `sub`).
@@ -92,7 +100,7 @@ impl<'a> Values<'a> {
 
     /// Returns the stored value of a put that has been replaced. It is not cached, because it is unlikely to be read again.
     pub(super) fn replaced_value(&self, key: &[u8], main: Revision, sub: u32) -> Blob {
-        let row = rows::value(key, main, sub);
+        let row = rows::value(self.bank, key, main, sub);
         let value = self.rows.get_resident(&row).or_else(|| self.rows.get_uncached(&row).map(detach));
         value.unwrap_or_else(|| missing(key, main, sub))
     }
@@ -103,7 +111,7 @@ impl<'a> Values<'a> {
         if !allowance.is_inline() {
             return self.value(key, main, sub);
         }
-        self.rows.get_resident(&rows::value(key, main, sub)).unwrap_or_else(|| {
+        self.rows.get_resident(&rows::value(self.bank, key, main, sub)).unwrap_or_else(|| {
             allowance.block();
             Blob::EMPTY
         })
@@ -120,7 +128,7 @@ impl<'a> Values<'a> {
 
     /// Reads the record at (`main`, `sub`) from the backend.
     pub(super) fn record(&self, main: Revision, sub: u32) -> Option<Record> {
-        self.rows.get(&rows::record(main, sub)).and_then(Record::decode)
+        self.rows.get(&rows::record(self.bank, main, sub)).and_then(Record::decode)
     }
 
     /// Like [`Values::fill`], but may read on several threads. `bytes` is the size of the pairs with their values.
@@ -131,12 +139,13 @@ impl<'a> Values<'a> {
         {
             return self.fill(found, floor);
         }
-        let (parts, Self { recent, current, .. }) = (Vec::from_iter(found.chunks(found.len().div_ceil(JOBS))), *self);
+        let (parts, Self { bank, recent, current, .. }) =
+            (Vec::from_iter(found.chunks(found.len().div_ceil(JOBS))), *self);
         let values = map_jobs(self.rows, parts.len(), |rows, job| {
             let mut values = Vec::with_capacity(parts[job].len());
             for pairs in parts[job].chunks(COPIED_PAIRS_MAX) {
                 let mut pairs = pairs.to_vec();
-                Values { rows, recent, current }.fill(&mut pairs, floor);
+                Values { rows, bank, recent, current }.fill(&mut pairs, floor);
                 values.extend(pairs.into_iter().map(|(kv, _)| kv.value));
             }
             values
@@ -176,7 +185,7 @@ impl<'a> Values<'a> {
         let (mut row, mut misses) = (Vec::new(), 0);
         for (read, at) in wanted.iter().enumerate() {
             let (kv, sub) = &mut found[*at];
-            rows::value_into(&kv.key, kv.mod_revision, *sub, &mut row);
+            rows::value_into(self.bank, &kv.key, kv.mod_revision, *sub, &mut row);
             let resident = self.rows.get_resident(&row);
             misses += usize::from(resident.is_none());
             if misses * Knob::ScanPassedRows.or(PASSED_MAX) > read + Knob::ScanValues.or(SCAN_MIN) {
@@ -200,7 +209,9 @@ impl<'a> Values<'a> {
     /// Reads the values of `wanted`, which must be in key order, by scanning. Stops early if it skips too many rows,
     /// or at a key that is too long for its row to be sorted by key. Returns the number of values read.
     fn scan(&self, found: &mut [(KeyValue, u32)], wanted: &[usize]) -> usize {
-        let row = |kv: &KeyValue, sub: u32, row: &mut Vec<u8>| rows::value_into(&kv.key, kv.mod_revision, sub, row);
+        let row = |kv: &KeyValue, sub: u32, row: &mut Vec<u8>| {
+            rows::value_into(self.bank, &kv.key, kv.mod_revision, sub, row)
+        };
         let (mut first, mut last) = (Vec::new(), Vec::new());
         let ends = [wanted[0], wanted[wanted.len() - 1]].map(|at| &found[at]);
         if !row(&ends[0].0, ends[0].1, &mut first) || !row(&ends[1].0, ends[1].1, &mut last) {
@@ -240,7 +251,7 @@ impl<'a> Values<'a> {
     }
 
     fn stored_value(&self, key: &[u8], main: Revision, sub: u32) -> Blob {
-        self.rows.get(&rows::value(key, main, sub)).unwrap_or_else(|| missing(key, main, sub))
+        self.rows.get(&rows::value(self.bank, key, main, sub)).unwrap_or_else(|| missing(key, main, sub))
     }
 
     fn recent(&self, main: Revision, sub: u32) -> Option<&'a Event> {

@@ -8,7 +8,6 @@ use super::allowance::{Allowance, PAIR_BYTES, Shortfall};
 use super::hash::StateHasher;
 use super::range::unread;
 use super::txn::{Done, execute};
-use super::values::Values;
 use super::{LeaseRecord, Members, View};
 use crate::error::Error;
 use crate::request::{RangeRequest, RangeResult, RequestOp, ResponseOp, TxnRequest, TxnResult};
@@ -69,7 +68,7 @@ impl View {
         allowance: &mut Allowance,
     ) -> Result<Result<RangeResult, Shortfall>, Error> {
         self.check_readable(request.revision)?;
-        let result = self.read(&Values::stored(rows), request, self.revision, allowance);
+        let result = self.read(&self.values(rows), request, self.revision, allowance);
         Ok(allowance.check(result))
     }
 
@@ -85,7 +84,7 @@ impl View {
         allowance: &mut Allowance,
     ) -> Result<Result<RangeResult, Shortfall>, Error> {
         self.check_readable(request.revision)?;
-        let (kvs, more) = self.select(&Values::stored(rows), request, self.revision).read(allowance);
+        let (kvs, more) = self.select(&self.values(rows), request, self.revision).read(allowance);
         Ok(allowance.check(RangeResult { revision: self.revision, kvs, more, count: 0 }))
     }
 
@@ -113,7 +112,7 @@ impl View {
         request: &TxnRequest,
         allowance: &mut Allowance,
     ) -> Result<Result<TxnResult, Shortfall>, Error> {
-        let values = Values::stored(rows);
+        let values = self.values(rows);
         let path = self.decide(&values, request, &mut StateHasher::default(), allowance);
         if let Some(shortfall) = allowance.shortfall() {
             return Ok(Err(shortfall));

@@ -70,6 +70,12 @@ pub mod quorate {
         }
     }
 
+    pub mod restore {
+        pub mod v1 {
+            include!("generated/quorate.restore.v1.rs");
+        }
+    }
+
     pub mod traffic {
         pub mod v1 {
             include!("generated/quorate.traffic.v1.rs");

@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use prost::Message as _;
 
-const PROTOS: [&str; 12] = [
+const PROTOS: [&str; 13] = [
     "mvccpb/kv.proto",
     "authpb/auth.proto",
     "etcdserverpb/rpc.proto",
@@ -17,6 +17,7 @@ const PROTOS: [&str; 12] = [
     "quorate/archive/v1/archive.proto",
     "quorate/peer/v1/peer.proto",
     "quorate/quota/v1/quota.proto",
+    "quorate/restore/v1/restore.proto",
     "quorate/traffic/v1/traffic.proto",
     "quorate/upgrade/v1/upgrade.proto",
     "quorate/usage/v1/usage.proto",

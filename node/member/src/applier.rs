@@ -563,6 +563,9 @@ impl<B: Backends> Applier<B> {
             return Err(reason.into()); // Nothing is lost: the entries before that one are in the log, too.
         }
         self.backend.commit_batch(&batch)?;
+        if batch.applied.is_restored {
+            self.store.reload(&self.backend.snapshot(), &self.backends.readers())?;
+        }
         if let Some(recorder) = &self.recorder {
             recorder.record(entries, &batch.applied);
         }
@@ -573,7 +576,7 @@ impl<B: Backends> Applier<B> {
             self.sessions.lock().expect("no holder panics").apply(now, &batch.sessions);
         }
         self.publish(effects);
-        self.compacting |= batch.applied.compacted > floor;
+        self.compacting |= batch.applied.compacted > floor || self.store.is_sweeping();
         self.reclaim.v2_changed(v2_index, self.published.view.v2().index());
         effects.figures.add(&batch);
         self.publish_events(now, &mut batch, effects);
@@ -670,6 +673,7 @@ impl<B: Backends> Applier<B> {
             alarmed_bytes: self.store.alarmed_bytes(),
             members: self.store.members(),
             level: self.store.feature_level(),
+            restores: self.published.view.restore_summary(),
         });
         Ok(())
     }

@@ -112,6 +112,7 @@ pub(crate) struct Lifecycle {
     is_diverged: bool,
     is_removed: bool,
     is_aside: bool,
+    awaits_restore: bool,
     /// The end of the [`PORT_PAUSE`], while it lasts.
     ports_paused_until: Option<Instant>,
     leadership: Leadership,
@@ -122,7 +123,7 @@ pub(crate) struct Lifecycle {
 quorate_core::at_rest! {
     Lifecycle {
         temporary: handover_timeout, are_clients_gone, is_excluded, is_diverged, is_aside, ports_paused_until;
-        lasting: step, handover_term, is_removed, leadership, leadership_due;
+        lasting: step, handover_term, awaits_restore, is_removed, leadership, leadership_due;
     }
 }
 
@@ -138,6 +139,7 @@ impl Lifecycle {
             is_diverged: replica.is_diverged(),
             is_removed: false,
             is_aside: false,
+            awaits_restore: false,
             ports_paused_until: None,
             leadership: Leadership::Lost,
             leadership_due: Instant::FAR,
@@ -158,10 +160,10 @@ impl Lifecycle {
             Step::Leaving { .. } => Phase::Leaving,
             Step::Stopped => Phase::Stopped,
         };
-        let Self { leadership, is_diverged, is_removed, is_aside, .. } = *self;
+        let Self { leadership, is_diverged, is_removed, is_aside, awaits_restore, .. } = *self;
         let is_stopping = self.handover_timeout.is_some();
         let pauses_ports = self.ports_paused_until.is_some();
-        Gate { phase, leadership, is_diverged, is_removed, is_aside, is_stopping, pauses_ports }
+        Gate { phase, leadership, is_diverged, is_removed, is_aside, is_stopping, pauses_ports, awaits_restore }
     }
 
     /// When [`Lifecycle::advance`] is due at the latest.
@@ -218,6 +220,7 @@ impl Lifecycle {
     pub(crate) fn advance(&mut self, now: Instant, replica: &Replica) -> bool {
         self.is_diverged = self.is_excluded || replica.is_diverged();
         (self.is_removed, self.is_aside) = (replica.is_removed(), replica.is_aside());
+        self.awaits_restore = replica.awaits_restore();
         self.ports_paused_until.take_if(|until| now >= *until || !self.is_aside);
         self.follow_leadership(now, replica);
         let handover_term = self.handover_term;
@@ -261,6 +264,8 @@ impl Lifecycle {
             {
                 Some(restart)
             }
+            // The store is empty, and nothing keeps clients away from it yet.
+            Step::Storing { .. } if replica.is_about_to_await_restore() => None,
             Step::Storing { commit } if raft.durable() >= commit => {
                 Some(Step::Acknowledging { heartbeats: raft.heartbeats_answered() })
             }

@@ -7,6 +7,7 @@ mod row;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::quorate::archive::v1 as archive;
 use quorate_api::quorate::quota::v1 as quota;
+use quorate_api::quorate::restore::v1 as restore;
 use quorate_api::quorate::upgrade::v1 as upgrade;
 use quorate_api::quorate::usage::v1 as usage;
 
@@ -143,6 +144,13 @@ rpcs! {
     SetQuota(quota::SetQuotaRequest) => WRITE.json(&["quorate/quota/set"]),
     RemoveQuota(quota::RemoveQuotaRequest) => WRITE.json(&["quorate/quota/remove"]),
     ListQuotas(quota::ListQuotasRequest) => READ.json(&["quorate/quota/list"]),
+
+    // `READ` means that these calls may be repeated.
+    BeginRestore(restore::BeginRestoreRequest) => READ,
+    StageRestore(restore::StageRestoreRequest) => READ,
+    CommitRestore(restore::CommitRestoreRequest) => READ.outdates(Permissions),
+    AbortRestore(restore::AbortRestoreRequest) => READ,
+    RestoreStatus(restore::RestoreStatusRequest) => READ.outdates(Permissions),
 
     Sample = "/quorate.traffic.v1.Traffic/Sample" => READ.unmeasured(),
 

@@ -20,6 +20,7 @@ pub mod overrun;
 pub mod quota;
 mod range_stream;
 mod reply_size;
+mod restore;
 pub mod subject;
 mod upgrade;
 pub mod usage;
@@ -214,6 +215,9 @@ pub trait Method: prost::Message + Clone + Default + 'static {
     /// Whether every member answers it, even a learner, and even one whose state has diverged.
     const IS_SERVED_BY_ANY_MEMBER: bool = false;
 
+    /// Whether a cluster that awaits a restore answers it.
+    const IS_SERVED_BEFORE_RESTORE: bool = false;
+
     /// Whether a learner answers it too.
     fn is_for_learners(&self) -> bool {
         Self::IS_SERVED_BY_ANY_MEMBER
@@ -324,6 +328,14 @@ pub fn admit_without_index(is_for_learners: bool, state: &ServerState<'_>) -> Re
     Ok(())
 }
 
+/// Fails if the cluster awaits a restore, so that no client takes its empty store for the real one.
+///
+/// # Errors
+/// [`Error::AwaitsRestore`].
+pub fn check_restored(view: &View) -> Result<(), Error> {
+    if view.restore().is_awaited() { Err(Error::AwaitsRestore) } else { Ok(()) }
+}
+
 /// Checks that `author` may download a snapshot of `published`. `quorate-etcd` writes the snapshot file.
 ///
 /// # Errors
@@ -331,6 +343,7 @@ pub fn admit_without_index(is_for_learners: bool, state: &ServerState<'_>) -> Re
 pub fn check_snapshot<S>(author: &Author, published: &Published<S>, status: &MemberStatus) -> Result<(), Error> {
     check_not_diverged(status)?;
     check_loaded(&published.view)?;
+    check_restored(&published.view)?;
     published.view.authorize_call(author, &Need::Root)
 }
 

@@ -23,6 +23,8 @@ pub enum Absence {
     Starting,
     /// The member's state is wrong or lost.
     Diverged,
+    /// The cluster serves no data until it is restored.
+    AwaitingRestore,
     /// The member is stopping, is stepping aside, or was removed.
     Leaving,
 }
@@ -50,7 +52,7 @@ pub struct Signals {
     /// way, with [`Gate::is_healthy`] and [`Gate::admit_version`].
     pub absence: Option<Absence>,
     /// Whether liveness checks read the member's state. A diverged member would fail them, and after the restart it would
-    /// serve until it finds the same problem.
+    /// serve until it finds the same problem. A cluster that awaits a restore would fail them too.
     pub reads_for_liveness: bool,
     /// The alarms for the alarm list, the status and the metrics.
     pub listed_alarms: Vec<pb::AlarmMember>,
@@ -68,6 +70,7 @@ impl Absence {
             _ if gate.is_healthy() => None,
             _ if gate.is_diverged() => Some(Self::Diverged),
             Phase::Starting => Some(Self::Starting),
+            Phase::Serving if gate.awaits_restore() => Some(Self::AwaitingRestore),
             _ => Some(Self::Leaving),
         }
     }
@@ -85,7 +88,7 @@ impl Signals {
         };
         Self {
             absence: Absence::of(gate),
-            reads_for_liveness: !gate.is_diverged(),
+            reads_for_liveness: !gate.is_diverged() && !gate.awaits_restore(),
             listed_alarms: alarms(active.iter().copied()),
             own_alarms: types(&|alarm| concerns(*alarm, member)),
             stopping_alarms: types(&|alarm| alarm.excluded().is_none()),

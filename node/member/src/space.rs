@@ -79,7 +79,7 @@ pub(crate) fn stored_bytes(usage: DiskUsage) -> u64 {
 
 /// Returns the logical size of the rows that a defragmentation keeps.
 pub(crate) fn live_bytes(view: &View) -> u64 {
-    view.logical_bytes() + view.v2().history_bytes()
+    view.logical_bytes() + view.v2().history_bytes() + view.restore().staged_bytes()
 }
 
 /// Returns the size that the database would have without compression. Only this size is comparable with a logical size.

@@ -143,7 +143,8 @@ pub fn code(error: &Error) -> Code {
         | Error::TimeoutLeaderFailed
         | Error::TimeoutConnectionLost
         | Error::TimeoutWaitApplied
-        | Error::Unhealthy => Code::Unavailable,
+        | Error::Unhealthy
+        | Error::AwaitsRestore => Code::Unavailable,
         Error::Corrupt => Code::DataLoss,
         // etcd has better codes for these, but they never reach the wire; for users without password it has none.
         Error::TooManyRequests | Error::TimeoutLeaderTransfer | Error::NoPasswordUser | Error::NotEnoughStarted => {

@@ -96,12 +96,20 @@ impl Prepared {
     ///
     /// # Panics
     /// If the system cannot start a thread or a runtime.
-    pub(crate) fn start(self, id: NodeId, clusters: [ClusterId; 2], member: Member, metrics: &Metrics) -> Archiving {
+    pub(crate) fn start(
+        self,
+        id: NodeId,
+        clusters: [ClusterId; 2],
+        awaits_restore: bool,
+        member: Member,
+        metrics: &Metrics,
+    ) -> Archiving {
         let Options { location, access, config } = &self.options;
         let metrics = ArchiveMetrics::register(metrics, location, config, &access.recipients);
         let (mut clusters, recipients) = (clusters.to_vec(), access.recipients.keys().to_vec());
         clusters.dedup();
         let archiver = Archiver::new(id, clusters, *config, recipients, self.backlog.clone(), self.seed);
+        let archiver = if awaits_restore { archiver.awaiting_restore() } else { archiver };
         let monitor = Monitor::new(location, archiver.policy(), metrics);
         let (sender, mut stage) = watch::channel(Stage::Running);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

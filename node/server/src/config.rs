@@ -115,6 +115,10 @@ pub struct MemberConfig {
     pub(crate) state: ClusterState,
     /// Whether a majority of the initial members is enough to bootstrap a new cluster.
     pub(crate) begins_with_majority: bool,
+    /// Whether a new cluster serves no data until it is restored.
+    pub(crate) awaits_restore: bool,
+    /// Whether the start has found the history of a lost cluster in the archive. No flag sets this.
+    pub(crate) has_found_history: bool,
     /// Whether the start has found that the cluster exists, although `state` calls it new. No flag sets this.
     pub(crate) rejoins: bool,
     /// The running cluster that has a record of this member, although `state` calls the cluster new. No flag sets this.

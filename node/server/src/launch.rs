@@ -166,10 +166,12 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let connector = check_peers(&config).await?;
     if let Some(joined) = founding::running_cluster(&config, &connector).await {
         config.to_mut().running = Some(joined);
-    } else if let Some(archiver) = &archiver
-        && archived::check(&config, archiver, &connector).await? == FirstStart::Rejoin
-    {
-        config.to_mut().rejoins = true;
+    } else if let Some(archiver) = &archiver {
+        match archived::check(&config, archiver, &connector).await? {
+            FirstStart::Bootstrap => {}
+            FirstStart::Rejoin => config.to_mut().rejoins = true,
+            FirstStart::AwaitRestore(_) | FirstStart::Blocked(_) => config.to_mut().has_found_history = true,
+        }
     }
     let ports = Ports::bind(&config).await?;
     let spans = config.spans.as_ref().map(Spans::new).transpose().map_err(LaunchError::Spans)?;
@@ -196,6 +198,13 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let resources = Resources::with_limits(sizes.budget);
     let disks = disk_space::Disks::new(config, started.wal.disk_mut().wait_when_full());
     let Started { wal, applier, replica, .. } = started;
+    let awaits_restore = config.awaits_restore || data_dir.awaits_restore();
+    let replica = if awaits_restore { replica.awaiting_restore() } else { replica };
+    if replica.awaits_restore() || replica.is_about_to_await_restore() {
+        tracing::warn!(
+            "the store is empty; unless the other members have data, start them all and run `quoratectl restore`"
+        );
+    }
     let memory = MemoryUse::new(sizes.memory);
     let mut applier = applier.limiting_watches(resources.backlogs.clone());
     if let Some(archiver) = &archiver {
@@ -206,7 +215,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         Parts { replica, wal, applier, peers: directory.network(), observer, epoch, quota_bytes: config.quota_bytes };
     let member = Member::start(parts, following, Box::new(sizing::for_applier(sizing)));
     let archive_orders = archiver.as_ref().map(|archiver| archiver.orders.clone());
-    let archiving = archiver.map(|archiver| archiver.start(id, [cluster, flagged_cluster], member.clone(), &metrics));
+    let archiving = archiver
+        .map(|archiver| archiver.start(id, [cluster, flagged_cluster], awaits_restore, member.clone(), &metrics));
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
         resources,

@@ -46,6 +46,7 @@ use crate::format_file::{self, TITLE};
 
 mod ages;
 mod alone;
+mod awaited;
 pub(crate) mod choice;
 mod difference;
 mod expendable;

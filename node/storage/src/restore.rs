@@ -27,6 +27,8 @@ use crate::snapshot_file::{Check, DiskFile, FileError};
 
 mod bump;
 
+pub use self::bump::unseen_revision;
+
 /// A restore reports its progress in about this many steps, because a report costs as much as writing a small row.
 const PROGRESS_STEPS: u64 = 10_000;
 

@@ -352,7 +352,7 @@ impl Reference {
                         Operation::Quota(command) => self.authorize_root(&author).map(|()| {
                             OperationResult::Quota(quotas::execute(Arc::make_mut(&mut self.limits), *command))
                         }),
-                        other => {
+                        other @ (Operation::Restore(_) | _) => {
                             return Err(Oracle::Reference.violation(format!("the model lacks {other:?}")));
                         }
                     };

@@ -182,7 +182,14 @@ impl ChangeWindow {
             assert!(!rows.is_abandoned(), "a window cannot be read in part");
         } else {
             for put in &part.puts {
-                place(put, &Values::stored(rows).value(&self.record(put.position as usize).key, put.main, put.sub));
+                place(
+                    put,
+                    &Values::stored(rows, self.layout.bank).value(
+                        &self.record(put.position as usize).key,
+                        put.main,
+                        put.sub,
+                    ),
+                );
             }
         }
         values.into()
@@ -200,7 +207,7 @@ impl ChangeWindow {
         if !change.deleted {
             change.kv.value = match self.values.get(part as usize) {
                 Some(values) => Blob(values.slice(value_start..value_start + change.value_bytes as usize)),
-                None => Values::stored(rows).value(&change.kv.key, main, sub),
+                None => Values::stored(rows, self.layout.bank).value(&change.kv.key, main, sub),
             };
         }
         change

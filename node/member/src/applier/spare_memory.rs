@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_core::entry::Entry;
-use quorate_core::store::ReplyLimits;
+use quorate_core::store::{ReplyLimits, batches};
 use quorate_core::watch::RevisionLimits;
 
 use super::{Applier, Input, Published, Snap, command_bytes, io, publish};
@@ -61,6 +61,10 @@ impl<B: Backends> Applier<B> {
             entries.append(more);
             inputs.pop_front();
         }
+        let count = batches(&entries).next().map_or(0, <[Entry]>::len);
+        if count < entries.len() {
+            inputs.push_front(Input::Apply(entries.split_off(count)));
+        }
         let Some(spare_bytes) = self.spare_bytes else { return entries };
         let mut needed_bytes = 0;
         let fitting = entries.iter().take_while(|entry| {
@@ -77,7 +81,9 @@ impl<B: Backends> Applier<B> {
     /// Returns whether readers must release the index before `batch` is applied.
     pub(super) fn must_withdraw_index(&self, batch: &[Entry]) -> bool {
         let view = &self.published.view;
-        self.spare_bytes.is_some_and(|bytes| !view.is_unloaded() && view.deletes_copy_more_than(batch, bytes))
+        let loads_index = view.restore().is_staging() && batch.first().is_some_and(Entry::commits_restore);
+        (loads_index && self.must_unload())
+            || self.spare_bytes.is_some_and(|bytes| !view.is_unloaded() && view.deletes_copy_more_than(batch, bytes))
     }
 
     /// Publishes the current state without its index. The next batch publishes the index again.

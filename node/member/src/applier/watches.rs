@@ -43,8 +43,12 @@ impl<B: Backends> Applier<B> {
                 None => listed.clone(),
             }));
         }
-        self.hub.publish_large(now, batch, view, rows, &mut self.hub_outputs);
         let (revision, compacted) = (batch.applied.revision, batch.applied.compacted);
+        if batch.applied.is_restored {
+            self.read_ahead = None;
+            return self.watch(now, watch::Input::Restored { revision, compacted }, effects);
+        }
+        self.hub.publish_large(now, batch, view, rows, &mut self.hub_outputs);
         self.watch(now, watch::Input::Published { revision, compacted, events: take(&mut batch.events) }, effects);
     }
 

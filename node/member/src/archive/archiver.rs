@@ -43,6 +43,8 @@ pub struct Archiver<S> {
     /// It exists while this member follows a leader that has recorded a timeline.
     lookup: Option<Lookup>,
     is_stopping: bool,
+    /// See [`Archiver::awaiting_restore`].
+    awaits_restore: bool,
     uptime: Uptime,
     report: Option<Report>,
 }
@@ -130,6 +132,7 @@ impl<S: Rows + Clone> Archiver<S> {
             duty: None,
             lookup: None,
             is_stopping: false,
+            awaits_restore: false,
             uptime: Uptime::default(),
             report: None,
         }
@@ -159,8 +162,10 @@ impl<S: Rows + Clone> Archiver<S> {
         let leads = status.raft.role == Role::Leader && self.backlog.has_reached(term, state.applied);
         // A member that has lost its quorum has no successor to upload its last entries.
         let finishes = self.is_stopping || (status.raft.leader.is_none() && !self.has_finished());
+        // The timeline of an empty cluster would hide the one that the operator wants to restore.
+        let is_empty = state.view.restore().is_awaited() || (self.awaits_restore && state.view.is_unused());
         self.duty = match self.duty.take() {
-            _ if status.is_diverged || state.view.is_unloaded() => None,
+            _ if status.is_diverged || state.view.is_unloaded() || is_empty => None,
             Some(duty) if leads && duty.term == term => Some(duty),
             Some(duty) if finishes && duty.writer.is_some() => Some(duty),
             _ => leads.then(|| Duty {
@@ -214,6 +219,12 @@ impl<S: Rows + Clone> Archiver<S> {
         };
         self.proposer.advance(now, command.map(|command| (command, term)));
         turn.outbox.requests
+    }
+
+    /// Makes the archiver upload nothing while the store is unused. (`--await-restore`)
+    #[must_use]
+    pub fn awaiting_restore(self) -> Self {
+        Self { awaits_restore: true, ..self }
     }
 
     fn adopt(&mut self, policy: &Policy) {

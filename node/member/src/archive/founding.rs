@@ -13,11 +13,13 @@ pub enum FirstStart {
     Bootstrap,
     /// The cluster is running. The member starts as recovering, so that it cannot bootstrap even if the others then fail.
     Rejoin,
+    /// The cluster seems to be lost. The member may bootstrap it, but must then serve no data until it is restored.
+    AwaitRestore(Obstacle),
     /// The member must not start yet.
     Blocked(Obstacle),
 }
 
-/// Why a member may not bootstrap its cluster.
+/// Why a member may not found an empty cluster that serves clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// This timeline is the cluster's history.
@@ -40,7 +42,11 @@ pub async fn first_start(
         Ok(Some(history)) => history,
         Err(reason) => Obstacle::Unreadable(reason),
     };
-    if is_running().await { FirstStart::Rejoin } else { FirstStart::Blocked(obstacle) }
+    match obstacle {
+        _ if is_running().await => FirstStart::Rejoin,
+        Obstacle::History(_) | Obstacle::Unclaimed(_) => FirstStart::AwaitRestore(obstacle),
+        Obstacle::Unreadable(_) => FirstStart::Blocked(obstacle),
+    }
 }
 
 async fn find_history(

@@ -66,6 +66,14 @@ pub enum ReadError {
     /// The cluster had a feature level that this build does not support.
     #[error("the archive has feature level {0}, which needs a newer version of Quorate")]
     TooNew(FeatureLevel),
+    /// The target is one of the revisions that an online restore has skipped, on its way to this revision.
+    #[error("the cluster never had this revision, because a restore skipped to revision {0}")]
+    Skipped(Revision),
+    /// The changes to observe include an online restore, which has no events.
+    #[error(
+        "a restore replaced the data at revision {0}: choose a period that ends before it, or begins there or later"
+    )]
+    CrossesRestore(Revision),
     /// The target is outside the restorable ranges.
     #[error("cannot restore {target}{}\nrestorable:{}{}", lines(problems), lines(ranges), if ranges.is_empty() { " nothing" } else { "" })]
     Unrestorable {
@@ -198,7 +206,11 @@ pub fn restore_observed<B: Backends>(
     observer: &mut Observer<'_>,
 ) -> Result<Restored<B::Backend>, ReadError> {
     let usable = timeline.without(|name| name.is_part() && name.end.revision > since);
-    Reader::new(&usable, source).restore(target, backends, Some(observer))
+    let restored = Reader::new(&usable, source).restore(target, backends, Some(observer))?;
+    match restored.store.view().restore().revision() {
+        Some(revision) if revision > since => Err(ReadError::CrossesRestore(revision)),
+        _ => Ok(restored),
+    }
 }
 
 /// Loads each base in `backends`, and applies the segments that follow it. Where several segments have the same
@@ -256,6 +268,7 @@ impl Failure {
             ReplayError::Damage(damage) => Self::Damaged(name.into(), damage),
             ReplayError::Backend(error) => error.into(),
             ReplayError::TooNew(reason) => Self::Fatal(ReadError::TooNew(reason.level)),
+            ReplayError::Skipped(revision) => Self::Fatal(ReadError::Skipped(revision)),
         }
     }
 }

@@ -6,8 +6,9 @@ use quorate_core::command::Command;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
+use quorate_core::parallel::Sequential;
 use quorate_core::rows::Rows;
-use quorate_core::store::{LoadError, RevisionEvents, Store, TooNew, View, applied_index};
+use quorate_core::store::{self, LoadError, RevisionEvents, Store, TooNew, View, applied_index};
 use quorate_core::{Blob, Generation, Revision};
 
 use super::catalog::Target;
@@ -30,6 +31,18 @@ pub(super) enum ReplayError {
     Backend(#[from] BackendError),
     #[error(transparent)]
     TooNew(#[from] TooNew),
+    /// A restore has moved the store from below the target to this revision.
+    #[error("a restore has skipped to revision {0}")]
+    Skipped(Revision),
+}
+
+impl From<LoadError> for ReplayError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::TooNew(reason) => Self::TooNew(reason),
+            LoadError::Damaged(_) => Damage::Mismatch.into(),
+        }
+    }
 }
 
 /// A state that was rebuilt from an archive.
@@ -52,10 +65,7 @@ impl<B: Backend> Restored<B> {
         point: Point,
     ) -> Result<Self, ReplayError> {
         let backend = backends.open(generation, &applied_index)?;
-        let store = Store::load_offline(&backend.snapshot()).map_err(|error| match error {
-            LoadError::TooNew(reason) => ReplayError::TooNew(reason),
-            LoadError::Damaged(_) => Damage::Mismatch.into(),
-        })?;
+        let store = Store::load_offline(&backend.snapshot())?;
         let mut restored = Self { store, backend, point, bypassed: Vec::new() };
         restored.arrive(point).map(|()| restored)
     }
@@ -73,6 +83,7 @@ impl<B: Backend> Restored<B> {
         let entries = wanted.iter().map(|(_, entries)| self.unapplied(entries)).collect::<Result<Vec<_>, _>>()?;
         Vec::from_iter(entries.into_iter().flatten())
             .chunks(SLICE)
+            .flat_map(store::batches)
             .try_for_each(|entries| self.apply(entries, observer.as_deref_mut()))?;
         self.arrive(wanted.last().map_or(start, |(end, _)| *end))?;
 
@@ -83,7 +94,11 @@ impl<B: Backend> Restored<B> {
                 self.point = self.describe(*end);
             }
         }
-        if self.point.revision == revision { Ok(()) } else { Err(Damage::Mismatch.into()) }
+        match self.point.revision {
+            reached if reached == revision => Ok(()),
+            reached if Some(reached) == self.store.view().restore().revision() => Err(ReplayError::Skipped(reached)),
+            _ => Err(Damage::Mismatch.into()),
+        }
     }
 
     /// Decodes a batch. The first batch of a new leader may begin with entries that its predecessor has archived.
@@ -117,7 +132,11 @@ impl<B: Backend> Restored<B> {
         if let Some((observer, before)) = observed {
             observer(&before, &self.backend.snapshot(), std::mem::take(&mut batch.events));
         }
-        Ok(self.backend.commit_batch(&batch)?)
+        self.backend.commit_batch(&batch)?;
+        if batch.applied.is_restored {
+            self.store.reload(&self.backend.snapshot(), &Sequential)?;
+        }
+        Ok(())
     }
 
     /// Checks that the store is in the state `point`. Also drops the compacted history, so that a long replay needs no

@@ -10,13 +10,14 @@ use super::queue::{QueuedKey, created_at, grant, oldest, op, remove};
 use super::{Event, Recipe, Request, Step, without_code};
 use crate::status::{Code, Status};
 
-/// A call that waits until no older candidate is left. As in etcd, it does not check that its own key still exists.
+/// A call that waits until no older candidate is left.
+// Differs from etcd: a candidate whose key is gone fails. Otherwise all waiting candidates would win after a restore.
 #[derive(Debug)]
 pub struct Campaign(QueuedKey);
 
 impl From<CampaignRequest> for Campaign {
     fn from(CampaignRequest { name, lease, value }: CampaignRequest) -> Self {
-        Self(QueuedKey { name, lease, value, ..QueuedKey::default() })
+        Self(QueuedKey::new(name, lease, value))
     }
 }
 
@@ -31,7 +32,7 @@ impl Recipe for Campaign {
                 queued.has_old_value = false;
                 queued.find_predecessor()
             }
-            event => queued.advance(event),
+            event => queued.advance(event)?,
         };
         let leader =
             LeaderKey { name: queued.name.clone(), key: queued.key(), rev: queued.revision, lease: queued.lease };

@@ -1,23 +1,20 @@
 //! The methods of the Lock service.
 
+use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 use super::queue::QueuedKey;
 use super::{Event, Recipe, Request, Step, without_code};
-use crate::status::{Code, Status};
+use crate::status::Status;
 
 /// A call that waits until its client holds a lock.
 #[derive(Debug)]
-pub struct Lock {
-    queued: QueuedKey,
-    /// The wait is over. The key is being read again, because its lease may have expired meanwhile.
-    is_verifying: bool,
-}
+pub struct Lock(QueuedKey);
 
 impl From<LockRequest> for Lock {
     fn from(LockRequest { name, lease }: LockRequest) -> Self {
-        Self { queued: QueuedKey { name, lease, ..QueuedKey::default() }, is_verifying: false }
+        Self(QueuedKey::new(name, lease, Bytes::new()))
     }
 }
 
@@ -25,34 +22,20 @@ impl Recipe for Lock {
     type Reply = LockResponse;
 
     fn advance(&mut self, result: Result<Event, Status>) -> Result<Step<LockResponse>, Status> {
-        let queued = &mut self.queued;
-        let header = match result.map_err(without_code)? {
-            Event::Range(own) if self.is_verifying => {
-                if !own.kvs.iter().any(|kv| kv.create_revision == queued.revision) {
-                    return Err(Status::new(Code::Unknown, "mutex: session is expired"));
-                }
-                own.header
-            }
-            event => match queued.advance(event) {
-                Some(step) => return Ok(step),
-                None if queued.was_first => queued.header,
-                None => {
-                    self.is_verifying = true;
-                    let own = pb::RangeRequest { key: queued.key(), ..Default::default() };
-                    return Ok(Step::Call(Request::Range(own)));
-                }
-            },
-        };
+        let queued = &mut self.0;
+        if let Some(step) = queued.advance(result.map_err(without_code)?)? {
+            return Ok(step);
+        }
         queued.is_kept = true;
-        Ok(Step::Reply(LockResponse { header, key: queued.key() }))
+        Ok(Step::Reply(LockResponse { header: queued.latest_header.or(queued.header), key: queued.key() }))
     }
 
-    fn queued_key(&self) -> Option<bytes::Bytes> {
-        Some(self.queued.key())
+    fn queued_key(&self) -> Option<Bytes> {
+        Some(self.0.key())
     }
 
     fn cleanup(&self) -> Option<pb::TxnRequest> {
-        self.queued.cleanup()
+        self.0.cleanup()
     }
 }
 

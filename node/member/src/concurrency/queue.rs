@@ -6,6 +6,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::reach;
 
 use super::{Event, Request, Step, revision_of};
+use crate::status::{Code, Status};
 
 /// The TTL in seconds of the lease that is granted if the client supplies none. (etcd: `concurrency.NewSession`)
 const LEASE_TTL: i64 = 60;
@@ -20,22 +21,42 @@ pub(super) struct QueuedKey {
     pub(super) revision: i64,
     /// The header of the reply that created or found the key.
     pub(super) header: Option<pb::ResponseHeader>,
+    /// The header of the reply that confirmed the key after a wait.
+    pub(super) latest_header: Option<pb::ResponseHeader>,
     /// The key was the oldest in the queue when it was created or found.
-    pub(super) was_first: bool,
+    was_first: bool,
     /// The key already existed with another value.
     pub(super) has_old_value: bool,
     /// The client holds the lock or is the leader, so the key outlives the call.
     pub(super) is_kept: bool,
+    /// The reason why the key is being read again.
+    check: Option<Check>,
+}
+
+/// An occasion on which a waiting client makes sure that its key still exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    /// The watcher was canceled. A restore may have removed the key, or brought back an earlier one with the same name.
+    Canceled,
+    /// No older key is left. The lease may have expired meanwhile.
+    First,
 }
 
 impl QueuedKey {
+    pub(super) fn new(name: Bytes, lease: i64, value: Bytes) -> Self {
+        Self { name, lease, value, ..Self::default() }
+    }
+
     pub(super) fn key(&self) -> Bytes {
         [&prefix(&self.name), hex(self.lease).as_bytes()].concat().into()
     }
 
-    /// Returns the next step towards the front of the queue, or `None` once no older key is left.
-    pub(super) fn advance<R>(&mut self, event: Event) -> Option<Step<R>> {
-        match event {
+    /// Returns the next step towards the front of the queue, or `None` once the key is the oldest.
+    ///
+    /// # Errors
+    /// The key no longer exists.
+    pub(super) fn advance<R>(&mut self, event: Event) -> Result<Option<Step<R>>, Status> {
+        Ok(match event {
             Event::Ready if self.lease == 0 => Some(grant()),
             Event::Ready => Some(self.enqueue()),
             Event::Granted(lease) => {
@@ -46,16 +67,39 @@ impl QueuedKey {
                 self.enqueued(reply);
                 self.find_predecessor()
             }
-            Event::Range(reply) => Some(Step::Watch(pb::WatchCreateRequest {
-                key: reply.kvs.into_iter().next()?.key,
-                start_revision: revision_of(reply.header) + 1,
-                filters: vec![pb::watch_create_request::FilterType::Noput.into()],
-                ..Default::default()
-            })),
-            // The predecessor is deleted, or a compaction has canceled the watcher.
+            Event::Range(own) if self.check.is_some() => return self.checked(own),
+            Event::Range(reply) => Some(match reply.kvs.into_iter().next() {
+                Some(predecessor) => Step::Watch(pb::WatchCreateRequest {
+                    key: predecessor.key,
+                    start_revision: revision_of(reply.header) + 1,
+                    filters: vec![pb::watch_create_request::FilterType::Noput.into()],
+                    ..Default::default()
+                }),
+                None => self.read_own(Check::First),
+            }),
+            Event::Watched(response) if response.canceled => Some(self.read_own(Check::Canceled)),
             Event::Watched(_) => self.find_predecessor(),
             Event::Deleted(_) => unreachable!("a waiting client deletes nothing"),
+        })
+    }
+
+    fn read_own<R>(&mut self, check: Check) -> Step<R> {
+        self.check = Some(check);
+        Step::Call(Request::Range(pb::RangeRequest { key: self.key(), ..Default::default() }))
+    }
+
+    /// Continues after [`QueuedKey::read_own`]. A key with a later create revision belongs to another call.
+    fn checked<R>(&mut self, reply: pb::RangeResponse) -> Result<Option<Step<R>>, Status> {
+        let own = reply.kvs.into_iter().find(|kv| kv.create_revision <= self.revision);
+        let own = own.ok_or_else(|| Status::new(Code::Unknown, "mutex: session is expired"))?;
+        if self.check.take() == Some(Check::First) && own.create_revision == self.revision {
+            self.latest_header = reply.header;
+            return Ok(None);
         }
+        if own.create_revision < self.revision {
+            (self.revision, self.has_old_value) = (own.create_revision, own.value != self.value);
+        }
+        Ok(self.find_predecessor())
     }
 
     /// Creates the key or finds it, and reads the oldest key.

@@ -71,6 +71,7 @@ pub struct Gate {
     /// The member was told to stop.
     pub(super) is_stopping: bool,
     pub(super) pauses_ports: bool,
+    pub(super) awaits_restore: bool,
 }
 
 impl Gate {
@@ -83,7 +84,13 @@ impl Gate {
     /// Whether health checks may report that the member is ready for clients.
     #[must_use]
     pub fn is_healthy(self) -> bool {
-        self.phase == Phase::Serving && !self.is_diverged && !self.is_removed
+        self.phase == Phase::Serving && !self.is_diverged && !self.is_removed && !self.awaits_restore
+    }
+
+    /// Whether the cluster awaits a restore. The member then serves only the calls that need no data.
+    #[must_use]
+    pub fn awaits_restore(self) -> bool {
+        self.awaits_restore
     }
 
     /// Whether the member's state is wrong or lost.

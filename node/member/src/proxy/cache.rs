@@ -248,6 +248,14 @@ impl Cache {
         }
     }
 
+    /// Removes the replies from before `floor`, because a watch cannot continue them. Call this before a client learns that
+    /// its watcher was compacted.
+    pub fn compacted(&mut self, floor: i64) {
+        self.written = self.written.max(floor);
+        self.newest = self.newest.max(floor);
+        self.remove_if(|entry| revision(&entry.reply) < floor);
+    }
+
     /// The highest revision in any reply that has passed through this cache.
     #[must_use]
     pub fn newest(&self) -> i64 {

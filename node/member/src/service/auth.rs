@@ -150,6 +150,7 @@ impl Method for pb::AuthStatusRequest {
     type Reply = pb::AuthStatusResponse;
     type Context = ();
     const PATH: &'static str = "/etcdserverpb.Auth/AuthStatus";
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access((): &()) -> Access<'_> {
         Access::State(Need::Nothing)

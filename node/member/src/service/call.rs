@@ -16,7 +16,9 @@ use quorate_core::store::{Allowance, Need, Shortfall};
 
 use super::authorization::{Authorization, Authorizer};
 use super::io::{self, Next};
-use super::{Access, Method, ServerState, admit_without_index, check_not_diverged, reply_size, waits_for_index};
+use super::{
+    Access, Method, ServerState, admit_without_index, check_not_diverged, check_restored, reply_size, waits_for_index,
+};
 use crate::status::Status;
 
 /// A unary call.
@@ -167,7 +169,8 @@ impl<M: Method> MethodCall<M> {
         } else if waits_for_index(M::PATH, state.view, author) {
             Err(Error::Stopped)
         } else {
-            admit_without_index(self.is_for_learners, state)
+            admit_without_index(self.is_for_learners, state)?;
+            if M::IS_SERVED_BEFORE_RESTORE { Ok(()) } else { check_restored(state.view) }
         }
     }
 

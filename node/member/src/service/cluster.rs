@@ -20,6 +20,7 @@ impl Method for pb::MemberListRequest {
     type Reply = pb::MemberListResponse;
     type Context = ();
     const PATH: &'static str = "/etcdserverpb.Cluster/MemberList";
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access((): &()) -> Access<'_> {
         Access::State(Need::AnyUser)
@@ -51,6 +52,7 @@ impl Method for pb::MemberAddRequest {
     /// The new member's ID.
     type Context = NodeId;
     const PATH: &'static str = "/etcdserverpb.Cluster/MemberAdd";
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access(_: &NodeId) -> Access<'_> {
         Access::Command
@@ -78,6 +80,7 @@ impl Method for pb::MemberRemoveRequest {
     type Reply = pb::MemberRemoveResponse;
     type Context = ();
     const PATH: &'static str = "/etcdserverpb.Cluster/MemberRemove";
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access((): &()) -> Access<'_> {
         Access::Command
@@ -97,6 +100,7 @@ impl Method for pb::MemberUpdateRequest {
     type Reply = pb::MemberUpdateResponse;
     type Context = ();
     const PATH: &'static str = "/etcdserverpb.Cluster/MemberUpdate";
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access((): &()) -> Access<'_> {
         Access::Command
@@ -118,6 +122,7 @@ impl Method for pb::MemberPromoteRequest {
     type Reply = pb::MemberPromoteResponse;
     type Context = ();
     const PATH: &'static str = "/etcdserverpb.Cluster/MemberPromote";
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access((): &()) -> Access<'_> {
         Access::Command

@@ -11,7 +11,7 @@ use quorate_core::{NodeId, Revision};
 
 use super::io::Step;
 use super::reply_size::ITEM_BYTES;
-use super::{Access, CLUSTER_VERSION, DOWNGRADE_VERSION, ETCD_VERSION, Method, ServerState, mismatch};
+use super::{Access, CLUSTER_VERSION, DOWNGRADE_VERSION, ETCD_VERSION, Method, ServerState, check_restored, mismatch};
 use crate::status::{Code, Status};
 
 impl Method for pb::StatusRequest {
@@ -52,11 +52,12 @@ impl Method for pb::StatusRequest {
     }
 }
 
-/// The errors of this member as text: no leader, and the alarms that are on.
+/// The errors of this member as text: no leader, an awaited restore, and the alarms that are on.
 fn errors(state: &ServerState<'_>) -> Vec<String> {
     let leaderless = state.status.raft.leader.is_none().then(|| Error::NoLeader.to_string());
     let alarms = alarms(state.view.alarms());
-    leaderless.into_iter().chain(alarms.iter().map(alarm_text)).collect()
+    let awaited = check_restored(state.view).err().map(|error| error.to_string());
+    leaderless.into_iter().chain(awaited).chain(alarms.iter().map(alarm_text)).collect()
 }
 
 /// Returns protobuf's text form of an alarm, which leaves out what is 0.
@@ -71,6 +72,7 @@ impl Method for pb::MoveLeaderRequest {
     type Reply = pb::MoveLeaderResponse;
     type Context = ();
     const PATH: &'static str = "/etcdserverpb.Maintenance/MoveLeader";
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access((): &()) -> Access<'_> {
         Access::Beforehand(Need::Root)
@@ -237,6 +239,7 @@ impl Method for pb::AlarmRequest {
     type Reply = pb::AlarmResponse;
     type Context = AlarmTask;
     const PATH: &'static str = "/etcdserverpb.Maintenance/Alarm";
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access(task: &Self::Context) -> Access<'_> {
         match task {

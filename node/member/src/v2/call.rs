@@ -145,6 +145,7 @@ impl Call {
     /// Begins the operation of an authorized client.
     fn start(&mut self, client: Client, state: &ServerState<'_>) -> Result<Step, Status> {
         check_not_diverged(state.status)?;
+        crate::service::check_restored(state.view)?;
         Ok(Step::Reply(match &mut self.route.operation {
             Operation::Refuse(reply) => reply.clone(),
             Operation::Report(report) => return Ok(Step::Report(*report)),

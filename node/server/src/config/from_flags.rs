@@ -77,6 +77,8 @@ impl MemberConfig {
             discovery: bootstrap.discovery,
             member: bootstrap.member,
             state: bootstrap.state,
+            awaits_restore: flags.bool("await-restore"),
+            has_found_history: false,
             rejoins: false,
             running: None,
             leader_priority: flags.uint("leader-priority"),

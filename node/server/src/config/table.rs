@@ -66,6 +66,9 @@ pub const GROUPS: &[Group] = &[
         served("initial-cluster-majority", Bool, "false",
             "Bootstrap the cluster once a majority of its members has started, instead of waiting for all of them. \
              Until all members have joined, the loss of one disk can lose all data."),
+        served("await-restore", Bool, "false",
+            "If the cluster is new, serve no data and report that the member is not ready until `quoratectl restore` \
+             has run. The flag has no effect on a cluster that has data."),
         served("strict-reconfig-check", Bool, "true",
             "Reject membership changes that could cause a loss of quorum."),
         served("max-learners", Int, "1",

@@ -46,10 +46,12 @@ pub(crate) fn holding(body: Body, hold: Hold) -> Body {
 impl Server {
     async fn admit(&self, path: &str, wants_leader: bool) -> Result<(), Error> {
         // A health check must report that the member is starting. All other calls wait, because the state may be stale.
-        if path.starts_with(health::PREFIX) && self.catch_up.gate().holds_connections() {
+        let gate = self.catch_up.gate();
+        if path.starts_with(health::PREFIX) && (gate.holds_connections() || gate.awaits_restore()) {
             return Ok(());
         }
         self.pass_gate(wants_leader).await?;
+        service::check_restored(&self.member.published().view)?;
         let is_for_learners =
             [Rpc::Snapshot.path(), Rpc::Sample.path()].contains(&path) || self.migration.flags.learner_serves_all;
         if path == Rpc::LeaseKeepAlive.path() {

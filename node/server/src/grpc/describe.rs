@@ -9,6 +9,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::quorate::quota::v1::{RemoveQuotaRequest, SetQuotaRequest};
+use quorate_api::quorate::restore::v1::{AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest};
 use quorate_api::quorate::upgrade::v1::FinalizeRequest;
 use quorate_core::quota::PREFIX_BYTES_MAX;
 use quorate_core::request::KeyRange;
@@ -104,6 +105,15 @@ fn add_cluster(record: &mut Record, request: &dyn Any) {
             record.set("version", &*it.version);
         },
         FinalizeRequest => record.set("level", it.level),
+        BeginRestoreRequest => {
+            record.set("restore", format!("{:x}", it.id));
+            record.set("bytes", it.bytes);
+        },
+        CommitRestoreRequest => {
+            record.set("restore", format!("{:x}", it.id));
+            record.set("replaces_users", it.replaces_users);
+        },
+        AbortRestoreRequest => record.set("restore", format!("{:x}", it.id)),
         SetQuotaRequest => {
             record.set("prefix", prefix(&it.prefix));
             record.set("each", it.each);

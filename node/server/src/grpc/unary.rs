@@ -126,6 +126,11 @@ impl Unary {
             server.catch_up.gate().check_in_service()?;
         }
         admitted?;
+        if matches!(rpc, Rpc::BeginRestore | Rpc::StageRestore | Rpc::CommitRestore | Rpc::AbortRestore) {
+            // A restore replaces the v2 data and its users. The view is copied without the index, which it must not keep.
+            let view = Box::new(server.member.published().view.clone().without_index());
+            Box::pin(server.authorize_v2_backup(&caller, &view)).await?;
+        }
         let (is_anonymous, learner_serves_all) = (caller.is_anonymous(), server.migration.flags.learner_serves_all);
         let recorded = server.activity.is_observed().then_some(rpc);
         let ops_max = server.settings.limits.txn_ops_max;

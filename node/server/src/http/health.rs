@@ -83,6 +83,7 @@ impl Server {
                 None => {}
                 Some(Absence::Starting) => return Err(Unhealthy::Starting),
                 Some(Absence::Diverged) => return Err(Unhealthy::Read(Error::Stopped.into())),
+                Some(Absence::AwaitingRestore) => return Err(Unhealthy::Read(Error::AwaitsRestore.into())),
                 Some(_) => return Err(Unhealthy::Stopping),
             }
             // Request the read index separately, because a learner is healthy although it rejects linearizable reads.

@@ -1,4 +1,4 @@
-//! Holds a member without data back until its archive shows that the cluster is new, or other members show that it runs.
+//! Keeps a member without data from serving an empty cluster, unless its archive shows that the cluster is new.
 //! [`first_start`] makes the decision.
 
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns once the member may start. Like any new member, one with other initial members waits for them without a limit.
 ///
 /// # Errors
-/// The member is the only initial one, and is blocked.
+/// The member is the only initial one, and cannot read the archive.
 pub(super) async fn check(
     config: &MemberConfig,
     archive: &Prepared,
@@ -47,9 +47,16 @@ pub(super) async fn check(
         };
         let start = first_start(config.cluster, async |action| archive.read(action).await, ask).await;
         asked?;
-        let FirstStart::Blocked(obstacle) = start else { return Ok(start) };
-        let error = explain(&obstacle, config, archive);
-        if is_alone && (!matches!(obstacle, Obstacle::Unreadable(_)) || Instant::now() >= deadline) {
+        let (FirstStart::AwaitRestore(obstacle) | FirstStart::Blocked(obstacle)) = &start else { return Ok(start) };
+        if config.awaits_restore {
+            return Ok(FirstStart::AwaitRestore(obstacle.clone()));
+        }
+        let error = explain(obstacle, config, archive);
+        if let FirstStart::AwaitRestore(_) = start {
+            warn!(error, "awaiting a restore instead of starting an empty cluster");
+            return Ok(start);
+        }
+        if is_alone && Instant::now() >= deadline {
             return Err(LaunchError::Archived(error));
         }
         warn!(error, advice = unit::advice(&error).as_deref(), "waiting instead of starting an empty cluster");
@@ -69,13 +76,13 @@ fn explain(obstacle: &Obstacle, config: &MemberConfig, archive: &Prepared) -> St
         Obstacle::Unreadable(reason) => {
             return format!(
                 "{data_dir} holds no member, and the archive {url} may have this cluster's history, but cannot be read: \
-                 {reason}. Repair the access to it. To start an empty cluster on purpose, omit --archive for the first start"
+                 {reason}. Repair the access to it, or add --await-restore if the cluster is lost. To start an empty cluster on purpose, omit --archive for the first start"
             );
         }
     };
     format!(
         "{data_dir} holds no member, but the archive {url} {finding}. Check --data-dir and its mount, and start the other \
-         members. If every member is lost, stop them, and restore with `quoratectl archive export` and `quoratectl snapshot \
-         restore`. To start an empty cluster on purpose, use another {other}"
+         members. If every member is lost, run `quoratectl restore` with the archive. To start an empty cluster on purpose, \
+         delete the new data directories, and use another {other}"
     )
 }

@@ -64,6 +64,9 @@ pub(super) async fn recover(
     if is_excluded {
         data_dir.confirm_expendable()?;
     }
+    if config.has_found_history {
+        data_dir.mark_awaits_restore()?;
+    }
     let start = |options| boot::start(&mut &*data_dir, options, &mut log);
     let reason = match start(options.clone()) {
         Err(BootError::AskOthers(reason)) => *reason,

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use quorate_core::entry::{Recovered, RecoveryState};
 use quorate_core::format::wal::Damage;
+use quorate_core::parallel::Sequential;
 use quorate_core::request::Member;
 use quorate_core::rows::MemRows;
-use quorate_core::store::Store;
+use quorate_core::store::{Store, batches};
 use quorate_core::{Generation, LogIndex, Revision};
 use quorate_etcd::snapshot::{Export, RaftPosition};
 use quorate_member::backend::BackendError;
@@ -218,12 +219,15 @@ impl Data {
         let (earlier, later) = log.entries.split_at(log.entries.partition_point(|entry| entry.index <= applied));
         // The intact part of a damaged log may end with entries that the lost part had replaced.
         if earlier.last().is_none_or(|entry| entry.term == term) {
-            for entries in later.chunks(ENTRIES_MAX) {
+            for entries in later.chunks(ENTRIES_MAX).flat_map(batches) {
                 let batch = self.store.execute(entries, &self.rows);
                 if let Some(reason) = batch.too_new {
                     return Err(reason.into());
                 }
                 self.rows.write(batch.writes);
+                if batch.applied.is_restored {
+                    self.store.reload(&self.rows, &Sequential)?;
+                }
             }
         }
         Ok(Self { log: Some(log), ..self })

@@ -42,6 +42,13 @@ pub(super) fn choose(file: &EtcdFile<DiskFile>, floor: Revision, options: &Resto
     }
 }
 
+/// Returns a revision for the online restore of a backup at `revision`. No client has seen it, even if the cluster that
+/// served the client is lost.
+#[must_use]
+pub fn unseen_revision(revision: Revision) -> Revision {
+    Revision(revision.0.saturating_add_unsigned(up_to_clock(revision.0, SystemTime::now())))
+}
+
 /// Returns the bump that raises `revision` to the number of ticks since 2020. That number has at most 14 digits until 2051.
 /// Lua's JSON encoders round longer numbers, so their clients would resume a watch at a wrong revision.
 fn up_to_clock(revision: i64, now: SystemTime) -> u64 {

@@ -33,8 +33,8 @@ pub(crate) fn empty_member(rng: &mut Rng) -> Outcome {
         let expected = match (id == CLUSTER, is_claimed) {
             (false, true) => FirstStart::Bootstrap,
             _ if is_running => FirstStart::Rejoin,
-            (true, true) => FirstStart::Blocked(Obstacle::History(timeline)),
-            (_, false) => FirstStart::Blocked(Obstacle::Unclaimed(timeline)),
+            (true, true) => FirstStart::AwaitRestore(Obstacle::History(timeline)),
+            (_, false) => FirstStart::AwaitRestore(Obstacle::Unclaimed(timeline)),
         };
         let found = start(id, bucket, is_running, rng);
         let is_excused = match found {

@@ -133,7 +133,17 @@ impl Process {
         let (view, leases, members) = (self.store.view(), self.store.leases(), self.store.members());
         let (hash, revision, alarms) = (view.state_hash(), view.revision(), view.alarms().collect());
         let (alarmed_bytes, level) = (self.store.alarmed_bytes(), view.feature_level());
-        Input::Restored { index, leases, hash, revision, alarms, alarmed_bytes, members, level }
+        Input::Restored {
+            index,
+            leases,
+            hash,
+            revision,
+            alarms,
+            alarmed_bytes,
+            members,
+            level,
+            restores: view.restore_summary(),
+        }
     }
 }
 
@@ -175,6 +185,9 @@ impl Machine for Process {
                 let mut batch = self.store.execute(&entries, &self.rows);
                 batch.applied.hashes.iter_mut().for_each(|(_, hash)| *hash ^= self.hash_error);
                 self.rows.write(&batch.writes);
+                if batch.applied.is_restored {
+                    self.store.reload(&self.rows, &Sequential).expect("the stage was checked");
+                }
                 return Effect::Report(Input::Applied { durable: batch.applied.index, applied: batch.applied });
             }
             Output::ReadSnapshot { snapshot, to } => return Effect::Report(self.read_snapshot(snapshot, to)),

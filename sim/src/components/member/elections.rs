@@ -91,9 +91,12 @@ fn contend<R: Recipe>(member: &mut Standalone, rng: &mut Rng, is_lock: bool, new
             _ => {}
         }
         if let Some((mut call, created)) = resumed {
-            let waits = queue.iter().any(|kv| kv.create_revision < created);
-            let wins = !waits && (!is_lock || queue.iter().any(|kv| kv.create_revision == created));
-            same!("whether a contender succeeds", call.run(member).map(|it| it.is_ok()), (!waits).then_some(wins));
+            let (result, has_key) =
+                (call.run(member).map(|it| it.is_ok()), queue.iter().any(|kv| kv.create_revision == created));
+            // After a compaction, a call notices the loss of its key before its turn.
+            let waits = queue.iter().any(|kv| kv.create_revision < created) && (has_key || result.is_none());
+            let wins = !waits && has_key;
+            same!("whether a contender succeeds", result, (!waits).then_some(wins));
             let cleanup = call.recipe.cleanup();
             same!("whether a key outlives its call", cleanup.is_none(), wins);
             if waits && rng.chance(5, 6) {

@@ -217,6 +217,10 @@ impl Proxy {
             let mut responses = self.watch_member(connect, more).await?;
             self.step(Input::Accepted(id));
             while let Some(response) = responses.message().await? {
+                // The client lists its keys next, and must not get those from before a restore.
+                if response.compact_revision > 0 {
+                    self.cache().compacted(response.compact_revision);
+                }
                 self.step(Input::Response(id, response));
             }
             Ok(())

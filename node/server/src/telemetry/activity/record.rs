@@ -6,6 +6,7 @@ use quorate_core::error::Error;
 use quorate_core::operation::OperationResult;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{ResponseOp, TxnResult};
+use quorate_core::restore;
 use quorate_core::v2;
 use quorate_member::status::{Code, Status};
 use serde::Serialize;
@@ -181,6 +182,15 @@ impl Record {
             Ok(Response::Outcome(OperationResult::Quota(result))) => {
                 self.result = if result.is_ok() { Verdict::Ok } else { Verdict::Failed };
             }
+            Ok(Response::Outcome(OperationResult::Restore(status))) => match **status {
+                restore::Status::Done { revision, .. } => {
+                    self.set_revision(revision.0);
+                    self.result = Verdict::Ok;
+                }
+                restore::Status::Checking | restore::Status::Staging { .. } => self.result = Verdict::Ok,
+                restore::Status::Failed(restore::Failure::Aborted) => self.result = Verdict::Ok,
+                restore::Status::Unknown | restore::Status::Failed(_) => self.result = Verdict::Failed,
+            },
             Err(status) if !is_indefinite(status) => self.result = Verdict::Failed,
             _ => {}
         }

@@ -1,0 +1,157 @@
+//! The calls of an [online restore](quorate_core::restore). etcd does not have them.
+
+use quorate_api::quorate::restore::v1::{
+    AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest, Phase, RestoreResponse, RestoreStatusRequest,
+    StageRestoreRequest,
+};
+use quorate_core::Revision;
+use quorate_core::entry::BASELINE;
+use quorate_core::format::codec;
+use quorate_core::operation::OperationResult;
+use quorate_core::replica::io::{Request, Response};
+use quorate_core::restore::{self, Command, Failure, LEVEL, Size};
+use quorate_core::store::Need;
+
+use super::{Access, Method, ServerState, mismatch};
+use crate::status::{Code, Status};
+
+/// The most bytes that a request takes in addition to its chunk.
+const ENVELOPE_BYTES: u64 = 64;
+
+/// A request that proposes a [`Command`].
+trait Step: prost::Message + Default + 'static {
+    const PATH: &'static str;
+
+    fn command(self, state: &ServerState<'_>) -> Result<Command, Status>;
+}
+
+/// Implements [`Method`] for each [`Step`].
+macro_rules! methods {
+    ($($request:ty),*) => {$(
+        impl Method for $request {
+            type Reply = RestoreResponse;
+            type Context = ();
+            const PATH: &'static str = <Self as Step>::PATH;
+            const IS_SERVED_BEFORE_RESTORE: bool = true;
+
+            fn access((): &()) -> Access<'_> {
+                Access::Command
+            }
+
+            fn begin(self, state: &ServerState<'_>) -> Result<(Option<Request>, ()), Status> {
+                Ok((Some(Request::Command(self.command(state)?.into())), ()))
+            }
+
+            fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<RestoreResponse, Status> {
+                match answer {
+                    Some(Response::Outcome(OperationResult::Restore(status))) => Ok(response(*status, state)),
+                    other => mismatch(other.as_ref()),
+                }
+            }
+        }
+    )*};
+}
+
+methods!(BeginRestoreRequest, StageRestoreRequest, CommitRestoreRequest, AbortRestoreRequest);
+
+impl Step for BeginRestoreRequest {
+    const PATH: &'static str = "/quorate.restore.v1.Restore/BeginRestore";
+
+    fn command(self, state: &ServerState<'_>) -> Result<Command, Status> {
+        check_level(state)?;
+        if let Some(quota) = state.settings.quota_bytes.filter(|quota| self.bytes >= *quota) {
+            let text = format!(
+                "the backup has {} bytes of data, but the quota is {quota} bytes: raise --quota-backend-bytes",
+                self.bytes
+            );
+            return Err(Status::new(Code::ResourceExhausted, text));
+        }
+        Ok(Command::Begin { id: self.id, size: Size { bytes: self.bytes, index_bytes: self.index_bytes } })
+    }
+}
+
+impl Step for StageRestoreRequest {
+    const PATH: &'static str = "/quorate.restore.v1.Restore/StageRestore";
+
+    fn command(self, _: &ServerState<'_>) -> Result<Command, Status> {
+        let chunk = codec::decode(self.chunk)
+            .map_err(|error| Status::new(Code::InvalidArgument, format!("the chunk is malformed: {error}")))?;
+        Ok(Command::Stage { id: self.id, sequence: self.sequence, chunk })
+    }
+}
+
+impl Step for CommitRestoreRequest {
+    const PATH: &'static str = "/quorate.restore.v1.Restore/CommitRestore";
+
+    fn command(self, _: &ServerState<'_>) -> Result<Command, Status> {
+        let Self { id, chunks, revision, replaces_users } = self;
+        Ok(Command::Commit { id, chunks, revision: Revision(revision), replaces_users })
+    }
+}
+
+impl Step for AbortRestoreRequest {
+    const PATH: &'static str = "/quorate.restore.v1.Restore/AbortRestore";
+
+    fn command(self, _: &ServerState<'_>) -> Result<Command, Status> {
+        Ok(Command::End { id: self.id, reason: Failure::Aborted })
+    }
+}
+
+impl Method for RestoreStatusRequest {
+    type Reply = RestoreResponse;
+    /// The ID of the restore.
+    type Context = u64;
+    const PATH: &'static str = "/quorate.restore.v1.Restore/RestoreStatus";
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
+
+    fn access(_: &u64) -> Access<'_> {
+        Access::State(Need::Nothing)
+    }
+
+    fn begin(self, _: &ServerState<'_>) -> Result<(Option<Request>, u64), Status> {
+        Ok((Some(Request::ReadIndex), self.id))
+    }
+
+    fn finish(id: u64, _: Option<Response>, state: &ServerState<'_>) -> Result<RestoreResponse, Status> {
+        Ok(response(state.view.restore().status(id), state))
+    }
+}
+
+/// Explains why a cluster cannot restore yet, if its feature level is too low.
+fn check_level(state: &ServerState<'_>) -> Result<(), Status> {
+    match state.view.feature_level() {
+        level if level >= LEVEL => Ok(()),
+        level if level >= BASELINE => Err(Status::new(
+            Code::FailedPrecondition,
+            "a running cluster can be restored only after its upgrade: upgrade all members, and run `quoratectl upgrade \
+             finalize`",
+        )),
+        _ => Err(Status::new(
+            Code::Unavailable,
+            "the cluster cannot be restored until all its members run Quorate: start the missing members, or finish the \
+             migration from etcd",
+        )),
+    }
+}
+
+fn response(status: restore::Status, state: &ServerState<'_>) -> RestoreResponse {
+    let common = RestoreResponse {
+        header: Some(state.header_now()),
+        awaits_restore: state.view.restore().is_awaited(),
+        chunk_bytes_max: state.settings.limits.message_bytes_max() - ENVELOPE_BYTES,
+        ..RestoreResponse::default()
+    };
+    match status {
+        restore::Status::Unknown => common,
+        restore::Status::Checking => RestoreResponse { phase: Phase::Checking.into(), ..common },
+        restore::Status::Staging { next } => {
+            RestoreResponse { phase: Phase::Staging.into(), next_sequence: next, ..common }
+        }
+        restore::Status::Done { revision, replaced_users } => {
+            RestoreResponse { phase: Phase::Done.into(), revision: revision.0, replaced_users, ..common }
+        }
+        restore::Status::Failed(reason) => {
+            RestoreResponse { phase: Phase::Failed.into(), reason: reason.to_string(), ..common }
+        }
+    }
+}
