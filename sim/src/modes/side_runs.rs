@@ -8,7 +8,7 @@ use super::liveness;
 
 /// Each component test and each scenario has a turn in this many seeds. It is prime, so that each shard gets its share.
 const PERIOD: u64 = 19;
-/// All of this many first rounds have side runs. They take about 40 CPU seconds.
+/// All of this many first rounds have side runs. Those take about as long as 80 main runs.
 const FULL_ROUNDS: u64 = 3;
 /// After those, one in this many rounds has side runs, so that a long search keeps trying new seeds of each test.
 const LATER_ONE_IN: u64 = 100;
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_minutes_on_two_cores_spend_about_a_twentieth_on_side_runs() {
+    fn ten_minutes_on_two_cores_spend_less_than_a_twentieth_on_side_runs() {
         let (mut main, mut side) = (0, 0);
         for position in 0.. {
             main += kinds::main().cost_micros.unwrap();
@@ -80,6 +80,6 @@ mod tests {
                 break;
             }
         }
-        assert!((3..=6).contains(&(100 * side / (main + side))), "{main} and {side}");
+        assert!((1..5).contains(&(100 * side / (main + side))), "{main} and {side}");
     }
 }
