@@ -77,6 +77,12 @@ test('the leader is the one of the highest term, and only while it responds', ()
   assert.deepEqual([orphaned.leader, orphaned.health.label], [undefined, 'No leader']);
 });
 
+test('a cluster that awaits a restore is not shown as healthy', () => {
+  const status = { header: { member_id: '1' }, leader: '1', errors: ['the cluster awaits a restore'] };
+  const { health } = summarize([{ id: '1', name: 'm1', bases: [''], probe: { status } }]);
+  assert.deepEqual([health.tone, health.label], ['bad', 'Awaits a restore']);
+});
+
 test('a process that stops responding is not shown as starting', () => {
   const target = (isStarting) => ({ id: '1', bases: [''], probe: {}, process: { state: 'running' }, isStarting });
   const roles = summarize([target(true), target(false)]).members.map((it) => it.role);

@@ -228,8 +228,12 @@ pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String>
         causes.iter().map(|(endpoint, cause)| escape::name(format!("{endpoint} {cause}."))).collect();
     match lines.is_empty() {
         true if is_late => {
+            let errors = member_status(context).await.unwrap_or_default().errors;
             let name = context.invocation();
-            Some(format!("The endpoints accept connections, but the request timed out. Run \"{name} doctor\"."))
+            Some(match errors.iter().find_map(|error| Cause::of_cluster_error(error)) {
+                Some(cause) => format!("The cluster {cause}."),
+                None => format!("The endpoints accept connections, but the request timed out. Run \"{name} doctor\"."),
+            })
         }
         true => None,
         false => Some(Vec::from_iter(lines.into_iter().chain(context.target.explain())).join("\n      ")),

@@ -19,6 +19,7 @@ pub enum Problem {
     OutOfService(String),
     NoCommit,
     PutsRefused,
+    AwaitsRestore,
     LoginTimedOut,
     Starting,
     AwaitingMembers(String),
@@ -52,6 +53,13 @@ const REPLIES: &[(&[&str], Problem)] = &[
     (&["timed out", "deadline", "Timeout expired"], Problem::TimedOut),
 ];
 
+/// Fragments of the errors in a member's status that describe the whole cluster.
+const WRITE_FAILURES: &[(&[&str], Problem)] = &[
+    (&["writes do not commit"], Problem::NoCommit),
+    (&["puts are refused"], Problem::PutsRefused),
+    (&["awaits a restore"], Problem::AwaitsRestore),
+];
+
 impl Problem {
     /// Classifies the message of a gRPC status.
     pub fn of_reply(message: &str) -> Option<Self> {
@@ -60,7 +68,7 @@ impl Problem {
 
     /// Classifies a member's report that the cluster's writes fail.
     pub(super) fn of_writes(report: &str) -> Option<Self> {
-        Self::find(&[(&["writes do not commit"], Self::NoCommit), (&["puts are refused"], Self::PutsRefused)], report)
+        Self::find(WRITE_FAILURES, report)
     }
 
     /// The first problem in `table` that has a fragment in `message`.
@@ -131,6 +139,11 @@ impl From<Problem> for Cause {
                 "puts-refused",
                 "refuses puts, because no quorum of reachable voters has room",
                 "start the members that are down, make room on the others, or delete keys and compact",
+            ),
+            Problem::AwaitsRestore => Self::new(
+                "awaits-restore",
+                "awaits a restore, and serves no keys until then",
+                "run quoratectl restore with a backup file or the archive's URL",
             ),
             Problem::NoLeader => Self::new(
                 "no-leader",

@@ -50,7 +50,8 @@ export function summarize(targets) {
     const [, id, kind] = text.match(/^(?:memberID:(\d+) )?alarm:(\w+)/) ?? [];
     return kind ? { kind, member: id ? (members.find((it) => it.id === id)?.name ?? hexId(id)) : '' } : [];
   });
-  return { members, leader, status, alarms, health: health(members, leader, alarms.length) };
+  const awaitsRestore = status?.errors?.some((text) => text.includes('awaits a restore')) ?? false;
+  return { members, leader, status, alarms, health: health(members, leader, alarms.length, awaitsRestore) };
 }
 
 /**
@@ -75,9 +76,10 @@ function role({ id, process, isStarting, probe: { status, error } }, targets) {
  * @param {Member[]} members
  * @param {Member | undefined} leader
  * @param {number} alarms
+ * @param {boolean} awaitsRestore
  * @returns {Cluster['health']}
  */
-function health(members, leader, alarms) {
+function health(members, leader, alarms, awaitsRestore) {
   const count = (/** @type {Role[]} */ ...roles) => members.filter((it) => roles.includes(it.role)).length;
   const serving = members.filter((it) => it.status?.leader === leader?.id && !it.process?.partitioned).length;
   const detail = `${serving} of ${plural(members.length, 'member')} serving`;
@@ -86,6 +88,7 @@ function health(members, leader, alarms) {
     return { tone: 'bad', label: 'Unreachable', detail: 'No member responds' };
   }
   if (!leader) return { tone: 'bad', label: 'No leader', detail: 'Writes are unavailable' };
+  if (awaitsRestore) return { tone: 'bad', label: 'Awaits a restore', detail: 'Run quoratectl restore' };
   if (alarms) return { tone: 'bad', label: 'Alarm', detail };
   if (serving + count('unobserved') < members.length) return { tone: 'warn', label: 'Degraded', detail };
   if (serving === members.length) return { tone: 'good', label: 'Healthy', detail };
