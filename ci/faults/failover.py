@@ -60,7 +60,7 @@ class Scenario:
         self.healthy, self.routes = urls[1:], {"direct": ",".join(urls)}
         for kind in ("grpc-proxy", "gateway"):
             self.routes[kind] = cluster.start_proxy(programs / "quorate", kind, self.routes["direct"])
-        self.variables = {"good": urls[1], "victim": f"m{victim}", "ttl": str(TTL)}
+        self.variables = {"good": urls[1], "victim": f"m{victim}", "ttl": str(TTL), "directory": str(cluster.directory)}
         self.lasting: dict[str, subprocess.Popen[bytes]] = {}
 
     def command(self, endpoints: str, line: str) -> list[str]:

@@ -9,6 +9,7 @@ mod pieces;
 
 use std::fmt;
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_client::Pool;
 use quorate_client::grpc::{outcome, unsent};
 use quorate_member::client::{Call, Kind, Link, Mode, Outcome};
+use quorate_member::v2::backup::BACKUP_DENIED;
 use tokio::time::{sleep, timeout};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
@@ -101,6 +103,8 @@ pub struct Client {
     login: Mutex<Option<Login>>,
     /// Held while logging in, so that concurrent calls share one login.
     logging_in: tokio::sync::Mutex<()>,
+    /// Whether calls carry the password. A backup or a restore needs it if only v2 authentication is enabled, which has no tokens.
+    sends_password: AtomicBool,
     /// Whether failed calls are logged on stderr.
     warns: bool,
     /// Whether a call reports on stderr why it is waiting for an endpoint.
@@ -133,6 +137,7 @@ impl Client {
             pool,
             login: Mutex::default(),
             logging_in: tokio::sync::Mutex::default(),
+            sends_password: AtomicBool::new(false),
             warns,
             explains: false,
         }
@@ -267,6 +272,12 @@ impl Client {
         if let Some(token) = token.and_then(|t| t.parse().ok()) {
             metadata.insert("token", token);
         }
+        if let Some((name, password)) =
+            self.config.user.as_ref().filter(|_| self.sends_password.load(Ordering::Relaxed))
+        {
+            let value = basic_authorization(&format!("{name}:{password}"));
+            metadata.insert("authorization", value.parse().expect("base64 is valid in a header"));
+        }
         request
     }
 
@@ -330,6 +341,9 @@ impl Client {
     /// Whether `error` means that the server refused the caller without executing the request, and may accept the caller
     /// after a new login. The error may be the reason of a cancelled watch, which starts with the gRPC code.
     pub(crate) fn needs_login(&self, error: &str, had_token: bool) -> bool {
+        if error == BACKUP_DENIED {
+            return self.config.user.is_some() && !self.sends_password.swap(true, Ordering::Relaxed);
+        }
         match error.rsplit_once("etcdserver: ").map(|(_, text)| text) {
             Some("invalid auth token") => self.config.user.is_some(),
             // Authentication was enabled after the client connected.

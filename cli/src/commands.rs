@@ -43,6 +43,7 @@ mod quota;
 mod reclaim;
 #[cfg(test)]
 mod reference;
+mod restore;
 mod role;
 mod setup;
 mod snapshot;

@@ -24,6 +24,7 @@ mod quota;
 mod reclaim;
 mod relay;
 mod released;
+mod restore;
 mod server;
 mod status;
 mod survivor;

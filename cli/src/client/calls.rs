@@ -17,6 +17,11 @@ use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
 use quorate_api::quorate::quota::v1::{
     ListQuotasRequest, ListQuotasResponse, RemoveQuotaRequest, RemoveQuotaResponse, SetQuotaRequest, SetQuotaResponse,
 };
+use quorate_api::quorate::restore::v1::restore_client::RestoreClient;
+use quorate_api::quorate::restore::v1::{
+    AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest, RestoreResponse, RestoreStatusRequest,
+    StageRestoreRequest,
+};
 use quorate_api::quorate::traffic::v1::traffic_client::TrafficClient;
 use quorate_api::quorate::traffic::v1::{SampleRequest, SampleResponse};
 use quorate_api::quorate::upgrade::v1::upgrade_client::UpgradeClient;
@@ -27,10 +32,9 @@ use quorate_member::archive::Job;
 use quorate_member::client::{Call, Kind};
 use quorate_member::rpc::Rpc;
 use quorate_member::service::Method as _;
-use quorate_member::v2::backup::BACKUP_DENIED;
 use tonic::{Code, Request, Response, Status};
 
-use super::{Attempt, Client, Progress, basic_authorization};
+use super::{Attempt, Client, Progress};
 
 /// The metadata that marks the error for an oversized response. A server rejects an oversized request with the same text.
 const OVERSIZED_RESPONSE: &str = "quorate-oversized-response";
@@ -171,6 +175,16 @@ calls! {
     archive_policy(ArchivePolicyRequest) -> ArchivePolicyResponse = PolicyClient;
     /// Stops encrypting the archive.
     end_encryption(EndEncryptionRequest) -> EndEncryptionResponse = PolicyClient;
+    /// Begins a restore, or keeps it from expiring.
+    begin_restore(BeginRestoreRequest) -> RestoreResponse = RestoreClient;
+    /// Uploads one chunk of a restore.
+    stage_restore(StageRestoreRequest) -> RestoreResponse = RestoreClient;
+    /// Replaces the cluster's data with the uploaded chunks.
+    commit_restore(CommitRestoreRequest) -> RestoreResponse = RestoreClient;
+    /// Ends a restore unless it has been committed.
+    abort_restore(AbortRestoreRequest) -> RestoreResponse = RestoreClient;
+    /// Returns the phase of a restore, and whether the cluster awaits one.
+    restore_status(RestoreStatusRequest) -> RestoreResponse = RestoreClient;
 }
 
 impl Client {
@@ -248,21 +262,8 @@ impl Client {
     /// # Errors
     /// The server rejects the request, or no endpoint responds before the timeout.
     pub async fn snapshot_stream(&self) -> Result<tonic::Streaming<SnapshotResponse>, Status> {
-        match (self.open_snapshot(None).await, &self.config.user) {
-            // Only v2 authentication is enabled, and it has no tokens.
-            (Err(status), Some((name, password))) if status.message() == BACKUP_DENIED => {
-                self.open_snapshot(Some(&basic_authorization(&format!("{name}:{password}")))).await
-            }
-            (opened, _) => opened,
-        }
-    }
-
-    async fn open_snapshot(&self, authorization: Option<&str>) -> Result<tonic::Streaming<SnapshotResponse>, Status> {
         let (limit, receive) = (self.config.command_timeout, self.config.max_recv_bytes);
         let opened = self.try_call(Kind::Stream, SnapshotRequest {}, |attempt, mut request| async move {
-            if let Some(value) = authorization {
-                request.metadata_mut().insert("authorization", value.parse().expect("base64 is valid in a header"));
-            }
             if let Some(limit) = limit {
                 // The server ends the stream at this deadline.
                 request.set_timeout(limit);

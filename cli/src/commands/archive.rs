@@ -1,4 +1,4 @@
-//! Opens the archive that members write with `--archive`, for the `archive` commands and for `undo`.
+//! Opens the archive that members write with `--archive`, for the `archive` commands, `restore` and `undo`.
 //!
 //! Reading an archive blocks, so the callers leave the async runtime with `block_in_place`.
 
@@ -18,7 +18,7 @@ use quorate_archive::{Access, Download, Location};
 use quorate_member::archive::{Fork, Id, Point, ReadError, Source, Timeline, ciphertext_of, read_timelines};
 
 pub(super) use self::check::{CHECK_FLAGS, check};
-pub(super) use self::export::{EXPORT_FLAGS, clock_note, export};
+pub(super) use self::export::{EXPORT_FLAGS, Rebuilt, clock_note, export, target};
 pub(super) use self::inspect::{INSPECT_FLAGS, VERIFY_FLAGS, list, overview, verify};
 pub(super) use self::jobs::{EXPIRE_FLAGS, base, end_encryption, expire};
 pub(super) use self::moment::parse as parse_time;
@@ -60,7 +60,7 @@ pub(super) struct Archive {
 
 impl Archive {
     /// Checks the URL and the flags. It does not read anything yet.
-    fn open(url: &str, args: &Args) -> Result<Self> {
+    pub(super) fn open(url: &str, args: &Args) -> Result<Self> {
         let (location, access) = settings(url, args)?;
         let (timeline, writer) = (id(args, TIMELINE.name)?, id(args, WRITER.name)?);
         let (has_keys, locked) = (access.identity_file.is_some(), BTreeSet::new());
@@ -78,6 +78,11 @@ impl Archive {
             read: 0,
             expected: 0,
         })
+    }
+
+    /// Prefers the timeline `own` to the others, unless the user has chosen one.
+    pub(super) fn preferring(self, own: Option<Id>) -> Self {
+        Self { own, ..self }
     }
 
     /// Lists all timelines. The one with the most recent state is the last.
@@ -198,13 +203,8 @@ pub(super) struct LazyArchive<'a> {
 }
 
 impl<'a> LazyArchive<'a> {
-    /// Asks the cluster for its timeline. Older versions and etcd cannot answer, so the user may have to choose one.
     pub(super) async fn new(args: &'a Args, client: &Client) -> Self {
-        let mut own = None;
-        if args.is_given("archive") {
-            let reply = client.silent_twin().archive_policy(ArchivePolicyRequest {}).await;
-            own = reply.ok().and_then(|it| it.timeline.parse().ok());
-        }
+        let own = if args.is_given("archive") { own_timeline(client).await } else { None };
         Self { args, opened: None, own }
     }
 
@@ -214,7 +214,7 @@ impl<'a> LazyArchive<'a> {
 
     pub(super) fn open(&mut self) -> Result<&mut Archive> {
         let archive = self.opened.take().map_or_else(|| Archive::open(self.args.string("archive"), self.args), Ok)?;
-        Ok(self.opened.insert(Archive { own: self.own, ..archive }))
+        Ok(self.opened.insert(archive.preferring(self.own)))
     }
 }
 
@@ -224,6 +224,11 @@ impl Drop for LazyArchive<'_> {
             tokio::task::block_in_place(|| drop(archive));
         }
     }
+}
+
+/// Asks the cluster for its timeline. Older versions and etcd cannot answer, so the user may have to choose one.
+pub(super) async fn own_timeline(client: &Client) -> Option<Id> {
+    client.silent_twin().archive_policy(ArchivePolicyRequest {}).await.ok()?.timeline.parse().ok()
 }
 
 /// Parses the URL, and the flags for access to the storage.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tonic::Code;
 
+pub(super) use self::directory::file_name;
 use self::schedule::Schedule;
 use crate::atomic_file::part_of;
 use crate::cause::tell_why_waiting;
@@ -38,7 +39,7 @@ pub(super) const FLAGS: &[Flag] = &[
 ];
 
 /// How long a member may take to confirm that it is current. It leaves time for an election.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The checks of a single backup.
 #[derive(Clone, Copy)]

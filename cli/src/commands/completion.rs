@@ -170,7 +170,7 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
         Some(Argument::Subcommand) => Values::plain(program.subcommands(command.name).map(|(name, _)| name)),
         Some(Argument::Topic) => Values::Of(first_words(program)),
         Some(Argument::OneOf(words)) => Values::plain(words.iter().copied()),
-        Some(Argument::Exec | Argument::Text) | None => Values::Of(Vec::new()),
+        Some(Argument::Exec) | None => Values::Of(Vec::new()),
     }
 }
 

@@ -158,8 +158,6 @@ impl Command {
 /// The kind of a positional argument, which determines the candidates that completion offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Argument {
-    /// Any text, for which there are no candidates.
-    Text,
     Key,
     Lease,
     Member,

@@ -6,15 +6,12 @@
 //!
 //! Both commands observe the cluster, ask [`plan`] for a decision, and carry it out. They keep no state between rounds,
 //! so they can be interrupted at any time.
-//!
-//! `restore` prepares the first pod's volume from a backup, while that pod's server is not running.
 
 mod api;
 mod download;
 mod mounted;
 mod pace;
 mod plan;
-mod restore;
 mod scale;
 mod start;
 mod volume;
@@ -27,7 +24,6 @@ use quorate_core::{ClusterId, NodeId};
 use tonic::Status;
 
 pub(super) use self::download::download;
-pub(super) use self::restore::{FLAGS as RESTORE_FLAGS, restore};
 pub(super) use self::scale::{FLAGS as SCALE_FLAGS, scale};
 pub(super) use self::start::{FLAGS as START_FLAGS, start};
 

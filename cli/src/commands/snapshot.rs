@@ -138,7 +138,7 @@ fn bump(context: &Context) -> Result<Option<u64>> {
 }
 
 /// Tells the operator that the disk is too small to run the restored member.
-pub(super) fn warn_of_shortage(shortage: &Shortage) {
+fn warn_of_shortage(shortage: &Shortage) {
     eprintln!("Warning: {shortage} before you start the member on this disk, or it will not accept writes.");
     eprintln!("The tables are compressed to save space, so release 1f126044 and earlier ones cannot start on them.");
 }

@@ -271,6 +271,17 @@ pub(crate) static TABLE: &[Command] = &[
         .completes(&[File])
         .formats(&[Fields, Json, Simple, Table])
         .of(ALL),
+    command(Cluster, "restore", |c| restore::restore(c).boxed())
+        .strict_values()
+        .destructive()
+        .about("Replaces the data of a running cluster with a backup or an archived state")
+        .usage("<filename or archive URL> [options]")
+        .example("restore backup.db")
+        .flags(restore::FLAGS)
+        .prompt(restore::prompt)
+        .completes(&[File])
+        .formats(&[Json, Simple])
+        .of(OWN),
     command(Cluster, "archive base", |c| archive::base(c).boxed())
         .about("Makes the leader store a full copy in the archive now")
         .formats(&[Json, Simple])
@@ -621,13 +632,6 @@ pub(crate) static TABLE: &[Command] = &[
         .usage("<filename>")
         .example("kubernetes download /backups/backup.db")
         .completes(&[File])
-        .of(OWN),
-    command(Cluster, "kubernetes restore", |c| ready(kubernetes::restore(c)).boxed())
-        .about("Restores a snapshot (- for stdin) as the Helm chart's first member")
-        .usage("<statefulset> <filename> [options]")
-        .example("kubernetes restore quorate backup.db --domain quorate-members.default.svc")
-        .flags(kubernetes::RESTORE_FLAGS)
-        .completes(&[Text, File])
         .of(OWN),
     command(Cluster, "kubernetes scale", |c| kubernetes::scale(c).boxed())
         .destructive()

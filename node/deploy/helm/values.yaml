@@ -4,8 +4,11 @@
 # The number of members: 1, 3, 5 or 7. Change it to add or remove members. Do not use `kubectl scale`.
 replicas: 3
 
-# If true, the members' pods run without their servers, so that you can restore the cluster. The cluster is unavailable.
+# If true, the members' pods run without their servers, so that you can read their volumes. The cluster is unavailable.
 maintenance: false
+
+# If true, a new cluster serves no keys until you run `quoratectl restore`. It has no effect on a cluster that has data.
+awaitRestore: false
 
 # An image that was built from node/deploy/Dockerfile.
 image:

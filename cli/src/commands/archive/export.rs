@@ -29,8 +29,8 @@ pub(crate) const EXPORT_FLAGS: &[Flag] = &[
     CREDENTIALS_FILE,
     IDENTITY_FILE,
     INSTANCE_ROLE,
-    Flag::int("revision", "0", "revision to export (the newest state if omitted)"),
-    Flag::string("time", "", "time to export, such as \"2026-03-04 14:05 UTC\" or \"10 minutes ago\""),
+    Flag::int("revision", "0", "revision to read from the archive (the newest state if omitted)"),
+    Flag::string("time", "", "time to read from the archive, such as \"2026-03-04 14:05 UTC\" or \"10 minutes ago\""),
     TIMELINE,
     WRITER,
 ];
@@ -46,47 +46,81 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     let target = target(&context.args)?;
     context.check_format()?;
     check_target(file)?;
-    let mut archive = Archive::open(url, &context.args)?;
-    let all = archive.all_timelines()?;
-    let timeline = archive.choose(&all)?;
-    if target == Target::Latest {
-        check_end(&timeline)?;
-    }
-
+    let archive = Archive::open(url, &context.args)?;
     let directory = Path::new(file).parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let workspace = Workspace::new((file != STDOUT).then_some(directory))?;
-    let restored = restore(&timeline, target, &mut archive, &mut workspace.backends()?);
-    let restored = restored.map_err(|error| match (&error, archive.missing_key()) {
-        (ReadError::Unrestorable { .. }, Some(advice)) => {
-            Failure::error(format!("{advice}\nWithout that key, you {error}"))
-        }
-        _ => explain(error, &timeline),
-    })?;
-    drop(archive);
-    write_to(file, &workspace.path().join("snapshot"), &|out| write(&restored, out))?;
+    let rebuilt = Rebuilt::new(archive, target, &workspace)?;
+    write_to(file, &workspace.path().join("snapshot"), &|out| rebuilt.write(out))?;
+    rebuilt.print_notes();
 
-    if let Target::Time(time) = target {
-        eprintln!("--time is {time}, when the cluster was at revision {}.", restored.point.revision);
-        clock_note(&timeline, restored.point).iter().for_each(|note| eprintln!("{note}"));
-    }
-    if let Some(problem) = restored.bypassed.first() {
-        eprintln!(
-            "Warning: {problem}. The export did not need that object, but it could hide a fork. Run \"archive verify\"."
-        );
-    }
-
-    // Another timeline may belong to an earlier restore, whose bumped revisions the same clients have seen.
-    let point = restored.point;
-    let newest = all.iter().filter_map(end).map(|end| end.revision).fold(point.revision, Revision::max);
-    let bump = newest.0.abs_diff(point.revision.0) + BUMP_MARGIN;
-    let summary = Summary { file, point, keys: restored.store.view().keys(), bump };
+    let point = rebuilt.point();
+    let bump = rebuilt.newest.0.abs_diff(point.revision.0) + BUMP_MARGIN;
+    let summary = Summary { file, point, keys: rebuilt.restored.store.view().keys(), bump };
     // Printing to a closed pipe ends the process.
-    drop((restored, workspace));
+    drop((rebuilt, workspace));
     if file == STDOUT {
         eprint!("{}", String::from_utf8_lossy(&context.printer.render(&Summary { file: "FILE", ..summary })?));
         return Ok(());
     }
     context.printer.show(&summary)
+}
+
+/// A past state, which has been replayed into a workspace. Drop it before that workspace.
+pub(crate) struct Rebuilt {
+    restored: Restored<FjallBackend>,
+    timeline: Timeline,
+    target: Target,
+    /// The highest revision in any timeline. Another timeline may belong to an earlier restore, whose revisions the same
+    /// clients have seen.
+    pub(crate) newest: Revision,
+}
+
+impl Rebuilt {
+    /// Chooses the timeline, and replays it up to `target`.
+    pub(in crate::commands) fn new(mut archive: Archive, target: Target, workspace: &Workspace) -> Result<Self> {
+        let all = archive.all_timelines()?;
+        let timeline = archive.choose(&all)?;
+        if target == Target::Latest {
+            check_end(&timeline)?;
+        }
+        let restored = restore(&timeline, target, &mut archive, &mut workspace.backends()?);
+        let restored = restored.map_err(|error| match (&error, archive.missing_key()) {
+            (ReadError::Unrestorable { .. }, Some(advice)) => {
+                Failure::error(format!("{advice}\nWithout that key, you {error}"))
+            }
+            _ => explain(error, &timeline),
+        })?;
+        let newest = all.iter().filter_map(end).map(|end| end.revision).fold(restored.point.revision, Revision::max);
+        Ok(Self { restored, timeline, target, newest })
+    }
+
+    pub(crate) fn point(&self) -> Point {
+        self.restored.point
+    }
+
+    /// Writes the state as a snapshot file.
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Restored { store, backend, .. } = &self.restored;
+        let ((applied, term), progress) = (store.applied(), Progress::bytes());
+        let voters = store.members().iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+        let rows: &(dyn Rows + Sync) = &backend.snapshot();
+        let export = Export::new(store.view(), rows, &RaftPosition { applied, term, voters });
+        progress.set_total(export.bytes());
+        write_snapshot(export, out, &|written| progress.set(written))
+    }
+
+    /// Reports on stderr which revision a time has selected, and any damage that the replay has bypassed.
+    pub(crate) fn print_notes(&self) {
+        if let Target::Time(time) = self.target {
+            eprintln!("--time is {time}, when the cluster was at revision {}.", self.point().revision);
+            clock_note(&self.timeline, self.point()).iter().for_each(|note| eprintln!("{note}"));
+        }
+        if let Some(problem) = self.restored.bypassed.first() {
+            eprintln!(
+                "Warning: {problem}. The export did not need that object, but it could hide a fork. Run \"archive verify\"."
+            );
+        }
+    }
 }
 
 /// Returns a note on the nearest step of the clock, for a `point` that was selected by its time. The reader has already
@@ -120,7 +154,8 @@ fn check_end(timeline: &Timeline) -> Result<()> {
     })
 }
 
-fn target(args: &Args) -> Result<Target> {
+/// Returns the state that `--revision` or `--time` selects.
+pub(crate) fn target(args: &Args) -> Result<Target> {
     let (revision, time) = (args.int("revision"), args.string("time"));
     match (args.is_given("revision"), args.is_given("time")) {
         (false, false) => Ok(Target::Latest),
@@ -149,15 +184,6 @@ fn explain(error: ReadError, timeline: &Timeline) -> Failure {
     })
 }
 
-fn write(Restored { store, backend, .. }: &Restored<FjallBackend>, out: &mut dyn Write) -> io::Result<()> {
-    let ((applied, term), progress) = (store.applied(), Progress::bytes());
-    let voters = store.members().iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
-    let rows: &(dyn Rows + Sync) = &backend.snapshot();
-    let export = Export::new(store.view(), rows, &RaftPosition { applied, term, voters });
-    progress.set_total(export.bytes());
-    write_snapshot(export, out, &|written| progress.set(written))
-}
-
 struct Summary<'a> {
     file: &'a str,
     point: Point,
@@ -170,8 +196,8 @@ impl Show for Summary<'_> {
         let Self { file, point: Point { revision, time, .. }, keys, bump } = *self;
         let file = shell::word(file);
         out.line(format!("Exported revision {revision} with {keys} keys, as of {time}"));
-        out.line("To restore it, run this command for each member, with its --name, --data-dir and --initial-* flags:");
-        out.line(format!("  quoratectl snapshot restore {file} --bump-revision {bump} --mark-compacted"));
+        out.line(format!("To restore it, run: quoratectl restore {file}"));
+        out.line(format!("The offline \"snapshot restore\" needs --bump-revision {bump} --mark-compacted."));
     }
 
     fn json(&self, _style: Style) -> Option<String> {

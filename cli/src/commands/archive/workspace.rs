@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use quorate_storage::fjall::{FjallBackends, Options};
 use quorate_storage::scratch::Scratch;
 use quorate_system::memory::Memory;
+use tokio::task::AbortHandle;
 
 use super::failure;
 use crate::failure::{Failure, Result};
@@ -21,6 +22,7 @@ const REMOVALS_MAX: usize = 10;
 pub(crate) struct Workspace {
     path: PathBuf,
     scratch: Arc<Mutex<Option<Scratch>>>,
+    exit_on_signal: AbortHandle,
 }
 
 impl Workspace {
@@ -34,11 +36,11 @@ impl Workspace {
         };
         let scratch = scratch.map_err(Failure::error)?;
         let (path, scratch) = (scratch.path().to_owned(), Arc::new(Mutex::new(Some(scratch))));
-        let workspace = Self { path: path.clone(), scratch: Arc::clone(&scratch) };
+        let shared = (path.clone(), Arc::clone(&scratch));
         // The command cannot poll for signals while it waits for the storage. This task outlives the directory, because a
         // signal handler cannot be uninstalled.
-        tokio::spawn(async move {
-            let signal = signal.await;
+        let task = tokio::spawn(async move {
+            let ((path, scratch), signal) = (shared, signal.await);
             // The lock keeps the command from reporting the errors that the removal causes.
             let _scratch = scratch.lock();
             for _ in (0..REMOVALS_MAX).take_while(|_| path.exists()) {
@@ -46,7 +48,13 @@ impl Workspace {
             }
             std::process::exit(end_by(signal).code.into());
         });
-        Ok(workspace)
+        Ok(Self { path, scratch, exit_on_signal: task.abort_handle() })
+    }
+
+    /// Returns the task that exits the process after a signal. Abort it only when the directory is gone, and another
+    /// handler is installed.
+    pub(crate) fn exit_on_signal(&self) -> AbortHandle {
+        self.exit_on_signal.clone()
     }
 
     pub(crate) fn path(&self) -> &Path {

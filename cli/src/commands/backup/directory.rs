@@ -155,8 +155,13 @@ struct Backup {
 const TIME: &[BorrowedFormatItem<'_>] = format_description!("[year][month][day]T[hour][minute][second]Z");
 
 pub(super) fn name(time: SystemTime, cluster: u64) -> String {
+    file_name("backup", time, cluster)
+}
+
+/// Returns a name that starts with `prefix`, for a snapshot of `cluster` that was taken at `time`.
+pub(crate) fn file_name(prefix: &str, time: SystemTime, cluster: u64) -> String {
     let time = OffsetDateTime::from(time).format(TIME).expect("the format has only fields of a date and a time");
-    format!("backup-{time}-{cluster:016x}.db")
+    format!("{prefix}-{time}-{cluster:016x}.db")
 }
 
 /// When the file called `name` was taken, if it is a backup of `cluster`.

@@ -106,25 +106,22 @@ impl Api {
 
     /// Creates or updates the record. It has no labels and no owner, so that no deployment tool deletes it.
     pub(super) async fn write_record(&self, record: Record) -> Result<(), ApiError> {
+        let name = self.pods.record_name();
+        let data = json!({"id": format!("{:x}", record.cluster.0), "pods": record.pods.to_string()});
+        let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
         // With a server-side apply, the role can limit the right to create a ConfigMap to this name.
-        let url =
-            format!("{}/configmaps/{}?fieldManager=quoratectl&force=true", self.core_url, self.pods.record_name());
-        self.call(&url, Some(("application/apply-patch+yaml", record_manifest(&self.pods, record)))).await.map(drop)
+        let url = format!("{}/configmaps/{name}?fieldManager=quoratectl&force=true", self.core_url);
+        self.call(&url, Some(("application/apply-patch+yaml", manifest))).await.map(drop)
     }
 
     /// Reads the release's objects, given its number of pods.
-    pub(super) async fn release(&self, pods: u32, is_in_maintenance: bool) -> Result<Release, ApiError> {
+    pub(super) async fn release(&self, pods: u32) -> Result<Release, ApiError> {
         let (record, name) = (self.record().await?, self.pods.bootstrap_name());
-        let release = Release { pods, record, bootstrap: None, last_claim: None, is_in_maintenance };
-        let map = match self.find("configmaps", &name).await {
-            // The role of an earlier version of the chart covers neither this ConfigMap nor the claims.
-            Err(ApiError::Refused(StatusCode::FORBIDDEN, _)) => return Ok(release),
-            map => map?,
-        };
+        let map = self.find("configmaps", &name).await?;
         let parse = |map: Value| Bootstrap::parse(map["data"][Bootstrap::KEY].as_str().unwrap_or_default());
         let bootstrap = map.map(|map| parse(map).ok_or(ApiError::BadBootstrap(name))).transpose()?;
         let last_claim = if record.is_none() { self.last_claim().await? } else { None };
-        Ok(Release { bootstrap, last_claim, ..release })
+        Ok(Release { pods, record, bootstrap, last_claim })
     }
 
     pub(super) async fn write_bootstrap(&self, state: Bootstrap) -> Result<(), ApiError> {
@@ -180,12 +177,6 @@ impl Api {
         }
         body.map_err(|error| ApiError::Transport(error.into()))
     }
-}
-
-/// Returns the ConfigMap that holds `record`.
-pub(super) fn record_manifest(pods: &Pods, record: Record) -> Value {
-    let data = json!({"id": format!("{:x}", record.cluster.0), "pods": record.pods.to_string()});
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": pods.record_name()}, "data": data})
 }
 
 fn account_file(name: &str) -> Result<String, ApiError> {

@@ -10,25 +10,13 @@ use super::failure_at;
 use super::plan::Bootstrap;
 use crate::failure::Result;
 
-/// The record has this key if the cluster was restored to replace the data on all volumes.
-pub(super) const RESTORED: &str = "restored";
-
 /// Returns the recorded cluster, or `None` if there is no record.
 pub(super) fn read_cluster_id(id_file: &Path) -> Result<Option<ClusterId>> {
     read(id_file, parse_id)
 }
 
-/// Returns whether the record has the key [`RESTORED`].
-pub(super) fn is_restored(id_file: &Path) -> Result<bool> {
-    let path = id_file.with_file_name(RESTORED);
-    path.try_exists().map_err(failure_at(&path))
-}
-
-/// Returns the state in `directory`. Earlier versions of the chart do not mount it, and rely on the record alone.
+/// Returns the state in `directory`.
 pub(super) fn read_bootstrap(directory: &Path) -> Result<Bootstrap> {
-    if !directory.try_exists().map_err(failure_at(directory))? {
-        return Ok(Bootstrap::New);
-    }
     let parse = |text: &str| Bootstrap::parse(text).ok_or_else(|| io::Error::other("it must be `new` or `existing`"));
     Ok(read(&directory.join(Bootstrap::KEY), parse)?.unwrap_or(Bootstrap::Undecided))
 }
@@ -65,7 +53,7 @@ mod tests {
     #[test]
     fn a_mounted_config_map_must_allow_a_new_cluster_explicitly() {
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(read_bootstrap(&directory.path().join("not-mounted")).unwrap(), Bootstrap::New);
+        assert_eq!(read_bootstrap(&directory.path().join("not-mounted")).unwrap(), Bootstrap::Undecided);
         assert_eq!(read_bootstrap(directory.path()).unwrap(), Bootstrap::Undecided);
         for (text, state) in [("new\n", Some(Bootstrap::New)), ("existing", Some(Bootstrap::Existing)), ("yes", None)] {
             fs::write(directory.path().join(Bootstrap::KEY), text).unwrap();

@@ -85,12 +85,10 @@ pub(super) struct Release {
     /// The StatefulSet's number of pods.
     pub(super) pods: u32,
     pub(super) record: Option<Record>,
-    /// `None` if the ConfigMap has been deleted, or if an earlier version of the chart is installed.
+    /// `None` if the ConfigMap has been deleted.
     pub(super) bootstrap: Option<Bootstrap>,
     /// The last pod after pod 0 that has a PersistentVolumeClaim. It matters only while there is no record.
     pub(super) last_claim: Option<Ordinal>,
-    /// Whether the servers are stopped for a restore.
-    pub(super) is_in_maintenance: bool,
 }
 
 /// The contents of a pod's volume.
@@ -98,10 +96,8 @@ pub(super) struct Release {
 pub(super) enum Volume {
     /// The volume has never held a member's data.
     Empty,
-    /// The volume has no write-ahead log, but it has other files of a member or of a restore.
+    /// The volume has no write-ahead log, but it has other files of a member.
     Remnants,
-    /// The volume has the log of a cluster that a restore has replaced.
-    Replaced,
     /// The volume has a log whose owner cannot be read. The server decides whether it can recover.
     Unreadable,
     /// The volume has this member's log. `is_founder` is whether the cluster was created on this volume.
@@ -127,7 +123,7 @@ pub(super) enum Start {
     Resume,
     /// Start as the member that the list has for this pod.
     Join,
-    /// Move the data of a removed member or a replaced cluster aside, and then join.
+    /// Move the data of a removed member aside, and then join.
     Replace,
     Wait(StartBlocker),
 }
@@ -172,7 +168,7 @@ pub(super) fn how_to_start(
             }
             (Volume::Empty, Bootstrap::New) if may_be_new => Start::Wait(StartBlocker::NotAdded),
             (Volume::Empty, Bootstrap::Undecided) if may_be_new => Start::Wait(StartBlocker::Undecided),
-            (Volume::Empty | Volume::Remnants | Volume::Replaced, _) => Start::Wait(StartBlocker::NoQuorum),
+            (Volume::Empty | Volume::Remnants, _) => Start::Wait(StartBlocker::NoQuorum),
             (Volume::Data { .. } | Volume::Unreadable, _) => Start::Resume,
         };
     };
@@ -184,7 +180,7 @@ pub(super) fn how_to_start(
             Start::Wait(StartBlocker::OtherMember(member))
         }
         // A member gets a log only after it was added, so a member that is missing from the list has been removed.
-        (Volume::Data { .. } | Volume::Replaced, Some(_)) => Start::Replace,
+        (Volume::Data { .. }, Some(_)) => Start::Replace,
     }
 }
 
@@ -240,10 +236,10 @@ pub(super) enum ScaleBlocker {
 /// The set of voters changes only while all members that are to stay are healthy. So a new pod that cannot start never
 /// gets a vote, and the members that remain after a removal always form a quorum.
 pub(super) fn next_step(wanted: u32, release: Release, cluster: Option<&Cluster>) -> Step {
-    let Release { pods, record, bootstrap, last_claim, is_in_maintenance } = release;
+    let Release { pods, record, bootstrap, last_claim } = release;
     let pods_claimed = last_claim.map_or(0, |pod| pod + 1);
     match bootstrap {
-        Some(Bootstrap::Undecided | Bootstrap::New) if record.is_some() || is_in_maintenance => {
+        Some(Bootstrap::Undecided | Bootstrap::New) if record.is_some() => {
             return Step::WriteBootstrap(Bootstrap::Existing);
         }
         Some(Bootstrap::Undecided) if last_claim.is_some() => return Step::WriteBootstrap(Bootstrap::Existing),

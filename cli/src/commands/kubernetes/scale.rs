@@ -26,7 +26,6 @@ use crate::web;
 
 pub(in crate::commands) const FLAGS: &[Flag] = &[
     DOMAIN,
-    Flag::bool("maintenance", "never allow a new cluster, because a backup is being restored"),
     Flag::uint("replicas", "0", "number of members: 1, 3, 5 or 7"),
     Flag::bool("watch", "keep the cluster at this size until interrupted, instead of exiting when it is reached"),
 ];
@@ -47,7 +46,6 @@ pub(in crate::commands) async fn scale(context: &Context) -> Result<()> {
         each: (0..PODS_MAX).map(|pod| Arc::new(pods.client(&config, [pod]))).collect(),
         pods,
         wanted,
-        is_in_maintenance: context.args.bool("maintenance"),
     };
     let (watches, interrupted) = (context.args.bool("watch"), interrupted()?);
     tokio::select! {
@@ -71,7 +69,6 @@ enum RoundError {
 struct Scaler {
     pods: Pods,
     wanted: u32,
-    is_in_maintenance: bool,
     api: Api,
     /// A client for whichever pod responds.
     any: Client,
@@ -113,7 +110,7 @@ impl Scaler {
     /// Takes one step, and returns it.
     async fn round(&self, log: &mut Log) -> std::result::Result<Step, RoundError> {
         let scale = self.api.scale().await?;
-        let release = self.api.release(scale.pods, self.is_in_maintenance).await?;
+        let release = self.api.release(scale.pods).await?;
         // Missing pods are started without asking the cluster, because it may need them to answer.
         let step = next_step(self.wanted, release, None);
         let (step, cluster) = match step {

@@ -12,10 +12,10 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tower_service::Service as _;
 
-use super::mounted::{is_restored, read_bootstrap, read_cluster_id};
+use super::mounted::{read_bootstrap, read_cluster_id};
 use super::pace::Pace;
 use super::plan::{Membership, Ordinal, Others, PODS_MAX, Start, StartBlocker, Volume, how_to_start};
-use super::volume::{aside, inspect, keep_replaced, move_aside, new_token, read_token, write_token};
+use super::volume::{aside, inspect, move_aside, new_token, read_token, write_token};
 use super::{DOMAIN, Log, Pods, check_login, failure_at, list_members};
 use crate::child::start_text;
 use crate::client::{Client, Config};
@@ -28,7 +28,7 @@ pub(in crate::commands) const FLAGS: &[Flag] = &[
     Flag::string(
         "bootstrap-dir",
         "/bootstrap",
-        "if this directory exists, a new cluster needs `new` in its file `state`",
+        "directory whose file `state` must contain `new` to allow a new cluster",
     ),
     Flag::string(
         "cluster-id-file",
@@ -93,7 +93,7 @@ struct Starter {
 impl Starter {
     /// Waits until the server may start, prepares its data directory, and returns its name and bootstrap flags.
     async fn wait_for_flags(&self, config: &Config) -> Result<Vec<String>> {
-        let mut found = Volume::Empty;
+        let volume = inspect(&self.data_dir).map_err(failure_at(&self.data_dir))?;
         let client = self.pods.client(config, (0..PODS_MAX).filter(|pod| *pod != self.pod));
         let (mut log, mut pace) = (Log::default(), Pace::default());
         let began = Instant::now();
@@ -105,18 +105,6 @@ impl Starter {
                 Some(Ok(list)) => (Others::Answer(self.pods.membership(list)), Some(list)),
             };
             let recorded = read_cluster_id(&self.id_file)?;
-            // An operator may restore a backup while the pod waits. A log is read only once, because it can be large.
-            if matches!(found, Volume::Empty | Volume::Remnants) {
-                found = inspect(&self.data_dir).map_err(failure_at(&self.data_dir))?;
-            }
-            let volume = match found {
-                Volume::Data { cluster, .. }
-                    if recorded.is_some_and(|id| id != cluster) && is_restored(&self.id_file)? =>
-                {
-                    Volume::Replaced
-                }
-                volume => volume,
-            };
             let start = how_to_start(self.pod, volume, recorded, read_bootstrap(&self.bootstrap_dir)?, &others);
             // Two restarted members may each know only the other's old address, and still become ready through the
             // leader. A rolling restart would then stop the leader. The others have a quorum, so this pod can wait.
@@ -130,7 +118,7 @@ impl Starter {
                 continue;
             }
             let error = answer.as_ref().and_then(|answer| answer.as_ref().err());
-            log.write(self.describe(start, volume, error));
+            log.write(self.describe(start, error));
             if let Some(flags) = self.prepare(start, volume, list).map_err(failure_at(&self.data_dir))? {
                 return Ok(flags);
             }
@@ -177,10 +165,7 @@ impl Starter {
             // A server with a log uses this list only to ask for help if its data turns out to be damaged.
             Start::Resume => ("existing", (0..PODS_MAX).map(entry).collect()),
             Start::Join | Start::Replace => {
-                if volume == Volume::Replaced {
-                    let kept = keep_replaced(&self.data_dir)?;
-                    Log::default().write(format!("Moved the former cluster's data to {}", kept.display()));
-                } else if start == Start::Replace {
+                if start == Start::Replace {
                     move_aside(&self.data_dir)?;
                 }
                 let list = list.expect("a pod joins only after it has seen the member list");
@@ -196,15 +181,12 @@ impl Starter {
         Ok(Some(flags))
     }
 
-    fn describe(&self, start: Start, volume: Volume, error: Option<&Status>) -> String {
+    fn describe(&self, start: Start, error: Option<&Status>) -> String {
         let (name, record_name) = (self.pods.name(self.pod), self.pods.record_name());
         match start {
             Start::Create => format!("Creating a cluster with {name} as its first member"),
             Start::Resume => format!("Starting {name} on its existing data"),
             Start::Join => format!("Starting {name} as a member of the running cluster"),
-            Start::Replace if volume == Volume::Replaced => {
-                format!("Starting {name} as a member of the restored cluster")
-            }
             Start::Replace => {
                 format!("Moving the data of a removed member to {}, and joining", aside(&self.data_dir).display())
             }
@@ -219,8 +201,8 @@ impl Starter {
                 error.map_or("no other member responds", Status::message)
             ),
             Start::Wait(StartBlocker::OtherCluster { found, expected }) => format!(
-                "Not starting, because the volume has data of cluster {:x} instead of {:x}. After a restore, apply the \
-                 ConfigMap that it printed. If you do not need the volume's data, delete this pod and its PersistentVolumeClaim",
+                "Not starting, because the volume has data of cluster {:x} instead of {:x}. If you do not need that data, \
+                 delete this pod and its PersistentVolumeClaim",
                 found.0, expected.0
             ),
             Start::Wait(StartBlocker::OtherMember(id)) => {

@@ -12,7 +12,7 @@ use quorate_storage::file_disk::{FileDisk, sync_dir};
 
 use super::plan::Volume;
 
-/// The file that holds `--initial-cluster-token`, in the data directory in which the cluster was created or restored.
+/// The file that holds `--initial-cluster-token`, in the data directory in which the cluster was created.
 const TOKEN: &str = "cluster-token";
 
 /// Finds out whose data `data_dir` holds, without changing it.
@@ -31,8 +31,6 @@ fn has_remnants(data_dir: &Path) -> io::Result<bool> {
     let mut paths = vec![
         data_dir.join("member/log-stamp"),
         aside(data_dir),
-        staged(data_dir),
-        replaced(data_dir, 1),
         // A backup was restored one level too high, or the volume comes from `statefulset.yaml`.
         data_dir.with_file_name("member"),
     ];
@@ -59,36 +57,11 @@ pub(super) fn read_token(data_dir: &Path) -> io::Result<String> {
     fs::read_to_string(data_dir.join(TOKEN))
 }
 
-/// Returns `data_dir` with `suffix` appended to its name.
-fn sibling(data_dir: &Path, suffix: &str) -> PathBuf {
-    let mut name = data_dir.file_name().unwrap_or(OsStr::new("data")).to_owned();
-    name.push(suffix);
-    data_dir.with_file_name(name)
-}
-
-/// Returns the directory in which a restore prepares `data_dir`.
-pub(super) fn staged(data_dir: &Path) -> PathBuf {
-    sibling(data_dir, ".restoring")
-}
-
-fn replaced(data_dir: &Path, number: u32) -> PathBuf {
-    sibling(data_dir, &format!(".replaced-{number}"))
-}
-
-/// Moves the data of a replaced cluster to an unused path, and returns that path. The data is never deleted, because it
-/// may have writes that the restored cluster lacks.
-pub(super) fn keep_replaced(data_dir: &Path) -> io::Result<PathBuf> {
-    let mut number = 1;
-    while replaced(data_dir, number).try_exists()? {
-        number += 1;
-    }
-    let kept = replaced(data_dir, number);
-    fs::rename(data_dir, &kept).map(|()| kept)
-}
-
 /// Returns the path to which [`move_aside`] moves `data_dir`.
 pub(super) fn aside(data_dir: &Path) -> PathBuf {
-    sibling(data_dir, ".removed")
+    let mut name = data_dir.file_name().unwrap_or(OsStr::new("data")).to_owned();
+    name.push(".removed");
+    data_dir.with_file_name(name)
 }
 
 /// Moves a removed member's data directory aside. Only the latest one is kept, so that scaling cannot fill the volume.
@@ -117,8 +90,7 @@ mod tests {
 
     #[test]
     fn a_volume_that_has_held_data_is_not_empty() {
-        for path in ["quorate/member/log-stamp", "quorate.removed", "quorate.restoring", "quorate.replaced-1", "member"]
-        {
+        for path in ["quorate/member/log-stamp", "quorate.removed", "member"] {
             let directory = tempfile::tempdir().unwrap();
             let data_dir = directory.path().join("quorate");
             fs::create_dir(directory.path().join("lost+found")).unwrap();
@@ -127,17 +99,6 @@ mod tests {
             fs::create_dir_all(directory.path().join(path)).unwrap();
             assert_eq!(inspect(&data_dir).unwrap(), Volume::Remnants, "{path}");
         }
-    }
-
-    #[test]
-    fn every_replaced_cluster_is_kept() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = directory.path().join("quorate");
-        let kept = ["first", "second"].map(|name| {
-            fs::create_dir_all(data_dir.join(name)).unwrap();
-            keep_replaced(&data_dir).unwrap().join(name)
-        });
-        assert!(!data_dir.exists() && kept.iter().all(|path| path.exists()));
     }
 
     #[test]

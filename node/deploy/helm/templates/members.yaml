@@ -146,6 +146,9 @@ spec:
         # The name keeps out clients whose certificates come from the same CA.
         - --peer-cert-allowed-hostname={{ $name }}-0.{{ include "quorate.domain" . }}
         - --peer-skip-client-san-verification=true
+        {{- if .Values.awaitRestore }}
+        - --await-restore
+        {{- end }}
         {{- if $archive.url }}
         {{- include "quorate.archiveFlags" $archive | nindent 8 }}
         {{- end }}

@@ -19,9 +19,6 @@ command:
 - {{ include "quorate.name" . }}
 - --domain={{ include "quorate.domain" . }}
 - --replicas={{ .Values.replicas }}
-{{- if .Values.maintenance }}
-- --maintenance
-{{- end }}
 {{- end -}}
 # The scaler writes `state: new` here if it finds no sign of an earlier cluster. Only then may the first pod create one.
 apiVersion: v1

@@ -182,7 +182,6 @@ impl World {
             record: self.record,
             bootstrap: Some(self.bootstrap),
             last_claim: self.last_claim,
-            is_in_maintenance: false,
         };
         let step = next_step(self.wanted, release, cluster.as_ref());
         self.note(step);
@@ -301,13 +300,7 @@ fn scaling_is_safe_under_faults_and_finishes_when_they_end() {
 
 const OURS: ClusterId = ClusterId(0xc1);
 const THEIRS: ClusterId = ClusterId(0xc2);
-const INSTALLED: Release = Release {
-    pods: 1,
-    record: None,
-    bootstrap: Some(Bootstrap::Undecided),
-    last_claim: None,
-    is_in_maintenance: false,
-};
+const INSTALLED: Release = Release { pods: 1, record: None, bootstrap: Some(Bootstrap::Undecided), last_claim: None };
 
 /// Returns a list of three voters, in which pod N has the ID N.
 fn three(cluster: ClusterId) -> Membership {
@@ -360,19 +353,8 @@ fn a_cluster_that_somebody_else_manages_is_not_changed() {
 }
 
 #[test]
-fn a_release_that_is_installed_for_a_restore_never_creates_a_cluster() {
+fn a_volume_that_has_held_data_never_creates_a_cluster() {
     assert_eq!(next_step(3, INSTALLED, None), Step::WriteBootstrap(Bootstrap::New));
-    let release = Release { is_in_maintenance: true, ..INSTALLED };
-    assert_eq!(next_step(3, release, None), Step::WriteBootstrap(Bootstrap::Existing));
     let start = how_to_start(0, Volume::Remnants, None, Bootstrap::New, &Others::Silent);
     assert_eq!(start, Start::Wait(StartBlocker::NoQuorum));
-}
-
-#[test]
-fn replaced_data_is_set_aside_only_when_the_restored_cluster_has_added_the_pod() {
-    let start = |pod, others| how_to_start(pod, Volume::Replaced, Some(OURS), Bootstrap::Existing, &others);
-    assert_eq!(start(1, Others::Silent), Start::Wait(StartBlocker::NoQuorum));
-    assert_eq!(start(1, Others::Answer(three(THEIRS))), Start::Wait(StartBlocker::NoQuorum));
-    assert_eq!(start(3, Others::Answer(three(OURS))), Start::Wait(StartBlocker::NotAdded));
-    assert_eq!(start(1, Others::Answer(three(OURS))), Start::Replace);
 }

@@ -1,0 +1,118 @@
+//! Describes what a restore would change, before it begins.
+
+use quorate_api::etcdserverpb::{AuthStatusRequest, RangeRequest, StatusRequest};
+use quorate_api::quorate::restore::v1::RestoreStatusRequest;
+use quorate_system::secrets::redact;
+
+use super::comparison::{Comparison, Keys, all_keys};
+use super::snapshot::Snapshot;
+use super::{count_keys, refusal};
+use crate::client::Client;
+use crate::escape;
+use crate::failure::Result;
+use crate::flags::Args;
+use crate::json::Object;
+use crate::print::{Show, Style, Text};
+
+/// The cluster before the restore.
+#[derive(Debug, Default)]
+pub(super) struct Present {
+    pub(super) cluster: u64,
+    /// Whether the cluster awaits a restore, and therefore has nothing to lose.
+    pub(super) is_awaiting: bool,
+    pub(super) keys: u64,
+    revision: i64,
+    has_auth: bool,
+}
+
+impl Present {
+    /// Reads the cluster's state. Fails if it has no quorum, or cannot restore.
+    pub(super) async fn read(client: &Client) -> Result<Self> {
+        let is_awaiting = client.restore_status(RestoreStatusRequest { id: 0 }).await.map_err(refusal)?.awaits_restore;
+        let header = client.status(StatusRequest {}).await.map_err(refusal)?.header.unwrap_or_default();
+        let empty = Self { cluster: header.cluster_id, is_awaiting, revision: header.revision, ..Self::default() };
+        if is_awaiting {
+            return Ok(empty);
+        }
+        let keys = client.range(RangeRequest { count_only: true, ..all_keys() }).await.map_err(refusal)?.count;
+        let has_auth = client.auth_status(AuthStatusRequest {}).await.map_err(refusal)?.enabled;
+        Ok(Self { keys: keys.unsigned_abs(), has_auth, ..empty })
+    }
+}
+
+/// The effects of a restore.
+pub(super) struct Plan<'a> {
+    name: String,
+    snapshot: &'a Snapshot,
+    present: &'a Present,
+    keeps_users: bool,
+    pub(super) comparison: Option<Comparison>,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(name: &str, snapshot: &'a Snapshot, present: &'a Present, args: &Args) -> Self {
+        let keeps_users = present.has_auth && !args.bool("replace-users");
+        Self { name: escape::name(redact(name).as_bytes()), snapshot, present, keeps_users, comparison: None }
+    }
+
+    pub(super) fn lines(&self) -> Vec<String> {
+        let Self { name, snapshot, present, .. } = self;
+        let time = snapshot.time.as_ref().map(|time| format!(", as of {time}")).unwrap_or_default();
+        let state = match present.is_awaiting {
+            true => "which awaits a restore".to_owned(),
+            false => format!("{} at revision {}", count_keys(present.keys), present.revision),
+        };
+        let mut lines = vec![
+            format!("Backup:  {name}, {} at revision {}{time}", count_keys(snapshot.keys), snapshot.revision),
+            format!("Cluster: {:x}, {state}", present.cluster),
+        ];
+        lines.extend(self.comparison.iter().flat_map(changes));
+        if !present.is_awaiting {
+            lines.push("Leases, prefix quotas and v2 data are replaced too, and the history is discarded.".to_owned());
+        }
+        if snapshot.detached > 0 {
+            let keys = count_keys(snapshot.detached as u64);
+            lines.push(format!("The backup lacks the lease of {keys}, which will not expire."));
+        }
+        lines.extend(self.users().map(str::to_owned));
+        lines
+    }
+
+    fn users(&self) -> Option<&'static str> {
+        Some(match (self.present.has_auth, self.snapshot.has_auth) {
+            _ if self.keeps_users => "The cluster keeps its users. To use those of the backup, add --replace-users.",
+            (true, true) => {
+                "The backup's users and passwords replace the present ones, and all clients must log in again."
+            }
+            (true, false) => "Authentication will be DISABLED, as it is in the backup.",
+            (false, true) => "Authentication will be enabled, with the backup's users and passwords.",
+            (false, false) if self.present.is_awaiting => return None,
+            (false, false) => "The backup's users replace the present ones. Authentication stays disabled.",
+        })
+    }
+}
+
+fn changes(Comparison { deleted, reverted, created }: &Comparison) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (verb, Keys { count, examples }) in [("deletes", deleted), ("reverts", reverted), ("brings back", created)] {
+        if *count > 0 {
+            lines.push(format!("The restore {verb} {}:", count_keys(*count)));
+            lines.extend(examples.iter().map(|key| format!("  {key}")));
+            lines.extend((*count > examples.len() as u64).then(|| "  ...".to_owned()));
+        }
+    }
+    if lines.is_empty() { vec!["The cluster has the same keys and values as the backup.".to_owned()] } else { lines }
+}
+
+impl Show for Plan<'_> {
+    fn simple(&self, _style: Style, out: &mut Text) {
+        self.lines().iter().for_each(|line| out.line(line));
+    }
+
+    fn json(&self, _style: Style) -> Option<String> {
+        let counts = self.comparison.as_ref().map(|it| [it.deleted.count, it.reverted.count, it.created.count]);
+        let [deleted, reverted, created] = counts.unwrap_or([0, 0, self.snapshot.keys]);
+        let object = Object::new().raw("keys", self.snapshot.keys).raw("replaces_users", !self.keeps_users);
+        Some(object.raw("deleted", deleted).raw("reverted", reverted).raw("created", created).build())
+    }
+}
