@@ -28,6 +28,7 @@ from control_plane import (
 from manual import Manual
 from polling import TIMEOUT, wait
 from undo_namespace import restore_namespace
+from undo_restore import restore_backup
 
 DIRECTORY, QUORATE, QUORATECTL = sys.argv[1:]
 PREFIX = "/registry/configmaps/default/"
@@ -136,8 +137,10 @@ def main() -> None:
     archive = Path("archive").resolve()
     members = [Server(number, f"--audit-log=m{number}.audit --archive={archive}") for number in range(3)]
     start_members(members, QUORATE)
-    restore_config_maps(members, start_api_server(members))
+    api_server = start_api_server(members)
+    restore_config_maps(members, api_server)
     restore_namespace(MANUAL, " ".join(quoratectl(members)), archive)
+    restore_backup(quoratectl(members), api_server)
 
 
 run(DIRECTORY, main)

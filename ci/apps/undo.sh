@@ -2,6 +2,7 @@
 # Deletes ConfigMaps through a real kube-apiserver, finds the revisions in the members' audit logs, and undoes them. The
 # objects must return while the API server keeps running, and a client's watch must deliver each of them.
 # Then deletes a namespace under a real kube-controller-manager, and follows the runbook in docs/operations/undo.md.
+# Finally brings another namespace back with `quoratectl restore`, which the running control plane must notice.
 #   ci/apps/undo.sh
 # Variables:
 #   QUORATE_BIN, QUORATECTL_BIN   the programs to test; otherwise release builds
