@@ -29,6 +29,8 @@ x-environment: &environment
   ETCD_PEER_KEY_FILE: /certs/tls.key
   ETCD_PEER_TRUSTED_CA_FILE: /certs/ca.crt
   ETCD_PEER_CLIENT_CERT_AUTH: "true"
+  # The value comes from your shell. If it is true, a new cluster serves no keys until you restore a backup.
+  ETCD_AWAIT_RESTORE:
   # For quoratectl.
   ETCDCTL_ENDPOINTS: https://127.0.0.1:2379
   ETCDCTL_CACERT: /certs/ca.crt

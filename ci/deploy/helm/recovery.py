@@ -24,9 +24,21 @@ from release import (
     wait_for_scaler,
 )
 
+QUORATECTL = SERVER.with_name("quoratectl")
 
-def restore(file: str, check: bool = True) -> str:
-    return follow("restore", {"$FILE": file}, check)
+
+def restore(cluster: Cluster, source: str, check: bool = True) -> str:
+    command = f"{QUORATECTL} restore --yes --user root:{cluster.password}"
+    return follow("restore", {"quoratectl restore backup.db": f"{command} {source}"}, check)
+
+
+def install_empty(cluster: Cluster, file: str) -> None:
+    """Replaces the release with one that awaits a restore. It must not serve, and must not grow."""
+    follow("save-values", {"quoratectl": str(QUORATECTL), "backup.db": file})
+    delete_data(cluster)
+    follow("install-empty")
+    cluster.wait_for_log("quorate-scaler", "Waiting for quorate-0 to be healthy")
+    assert not is_ready(cluster.get("pods/quorate-0")), "a member without data is ready"
 
 
 def claims() -> str:
@@ -96,11 +108,10 @@ def lose_quorum(cluster: Cluster) -> None:
     follow("stop")
     assert re.findall(r"(?m)^Keep (\S+)", follow("compare")) == ["quorate-2"]
     follow("export")
-    restore("survivor.db")
+    assert claims() == before, "a runbook has deleted a volume before the export"
+    install_empty(cluster, "survivor.db")
+    restore(cluster, "survivor.db")
     cluster.check(3, "a lost quorum, without backups")
-    assert claims() == before, "a runbook has deleted a volume"
-    for pod in (1, 2):
-        assert (cluster.volume(f"data-quorate-{pod}") / "quorate.replaced-1/member").exists()
 
 
 def restore_backup(cluster: Cluster) -> None:
@@ -109,17 +120,15 @@ def restore_backup(cluster: Cluster) -> None:
     cluster.wait_for_backups(1)
     follow("check-backups")
     follow("download", {"NAME": re.findall(r"backup-\S+\.db", terminal("kubectl logs deployment/quorate-backup"))[-1]})
-    # This file does not fit into a pipe, so kubectl would hang if the command left it unread.
-    (WORK / "large.db").write_bytes(bytes(1 << 20))
-    assert "is in use" in restore("large.db", check=False), "a restore has begun under a running member"
     cluster.call(0, "kv/put", key=encode("after the backup"))
+    containers = cluster.containers(3)
 
-    follow("stop")
     (WORK / "truncated.db").write_bytes((WORK / "backup.db").read_bytes()[:-100])
-    restore("truncated.db", check=False)
-    assert [path.name for path in cluster.volume("data-quorate-0").iterdir()] == ["quorate"]
-    restore("backup.db")
-    cluster.check(3, "a restore over existing data, after one from a truncated file")
+    assert "truncated" in restore(cluster, "truncated.db", check=False)
+    assert "kvs" in cluster.call(0, "kv/range", key=encode("after the backup"))
+    restore(cluster, "backup.db")
+    cluster.check(3, "a restore of the running cluster, after one from a truncated file")
+    assert cluster.containers(3) == containers, "a member has restarted"
     assert "kvs" not in cluster.call(0, "kv/range", key=encode("after the backup"))
 
 
@@ -138,14 +147,10 @@ def restore_archive(cluster: Cluster) -> None:
     cluster.writer.stop()
     revision = int(cluster.call(0, "kv/range", key=encode("any"))["header"]["revision"])
     wait("the archive has those writes", lambda: restorable_revision() >= revision, pause=2)
-    quoratectl = str(SERVER.with_name("quoratectl"))
-    run(quoratectl, "archive", "export", storage.url, str(WORK / "archive.db"), storage.credentials_flag)
-    delete_data(cluster)
-    storage.kill()
-    run("helm", "install", "quorate", CHART, BASE, "--set=maintenance=true")
-    wait("quorate-0 runs", lambda: is_ready(cluster.get("pods/quorate-0")))
-    restore("archive.db")
+    install_empty(cluster, "backup.db")
+    restore(cluster, f"'{storage.url}' {storage.credentials_flag}")
     cluster.check(3, "a restore from the archive into a new installation")
+    storage.kill()
 
 
 def lose_only_member(cluster: Cluster) -> None:

@@ -2,13 +2,12 @@
 
 import contextlib
 import os
-import re
 import signal
-from pathlib import Path
 
 from containers import run
 from nodes import process_with
 from polling import wait
+from recovery import restore
 from release import BACKUPS, BASE, CHART, NO_DATA, WAIT, Cluster, kill, upgrade, wait_for_scaler
 
 VALUES = f"{BASE},{BACKUPS},antiAffinity=preferred"
@@ -106,12 +105,8 @@ def lose_everything_and_restore(cluster: Cluster) -> None:
     run("kubectl", "delete", "--filename=-", stdin=template(1))
     run("kubectl", "delete", "pvc", "--selector=app.kubernetes.io/instance=quorate,app.kubernetes.io/component=member")
     run("kubectl", "delete", "configmap", "quorate-cluster")
-    job = Path("ci/deploy/helm/restore-job.yaml").read_text()
-    job = re.sub(r"backup-\w+-\w+\.db", max(backups.glob("*.db")).name, job)
-    job = re.sub(r"/quorate:\S+", "/quorate:next", job)
-    run("kubectl", "create", "--filename=-", stdin=job)
-    run("kubectl", "wait", "--for=condition=complete", "job/quorate-restore", WAIT[1])
-    run("kubectl", "delete", "job/quorate-restore")
-    run("helm", "install", "quorate", CHART, VALUES, *WAIT)
+    run("helm", "install", "quorate", CHART, f"{VALUES},awaitRestore=true")
+    cluster.wait_for_log("quorate-scaler", "Waiting for quorate-0 to be healthy")
+    restore(cluster, str(max(backups.glob("*.db"))))
     cluster.check(3, "a restored backup")
     assert int(cluster.call(0, "maintenance/status")["header"]["revision"]) > 1_000_000_000

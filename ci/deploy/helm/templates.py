@@ -26,6 +26,7 @@ BAD_VALUES = {
     "replicas=4": "1, 3, 5, 7",
     "replicas=three": "replicas",
     "maintenance=yes": "maintenance",
+    "awaitRestore=yes": "awaitRestore",
     "replicaCount=3": "replicaCount",
     "antiAffinity=soft": "preferred",
     "persistence.size=8GB": "size",
@@ -145,6 +146,9 @@ def main(tmp: Path) -> None:
     assert objects["PodMonitor/db-quorate"]["spec"]["selector"] == members
     assert "*.db-quorate-members.apps.svc" in objects["Certificate/db-quorate"]["spec"]["dnsNames"]
     print("ok: the packaged chart has the alerts and the dashboard")
+
+    for value in ("true", "false", "null"):
+        assert ("--await-restore" in json.dumps(render(f"awaitRestore={value}"))) == (value == "true"), value
 
     check_archive()
     check_service_account()

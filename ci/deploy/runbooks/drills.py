@@ -105,22 +105,28 @@ def restored_backup(cluster: Cluster, rng: random.Random) -> None:
     layout = cluster.layout
     layout.back_up(rng.choice(MEMBERS))
     cluster.call(0, "put name-after-the-backup discarded")
+    layout.kill(absent := rng.choice(MEMBERS))
+    layout.restore()
+    layout.start(absent)
+
+
+def rebuilt_cluster(cluster: Cluster, rng: random.Random) -> None:
+    layout = cluster.layout
+    layout.back_up(rng.choice(MEMBERS))
+    cluster.call(0, "put name-after-the-backup discarded")
     layout.stop_all()
     for member in rng.sample(MEMBERS, rng.randint(0, len(MEMBERS))):
         layout.lose_disk(member)
-    layout.restore()
-    layout.start_all()
+    layout.rebuild()
 
 
 def truncated_backup(cluster: Cluster, rng: random.Random) -> None:
-    """The operator overlooks that the restore has failed. The cluster must come back with its data."""
+    """The restore must fail, and the cluster must keep its data."""
     layout, backup = cluster.layout, cluster.layout.work / "backup.db"
     layout.back_up(rng.choice(MEMBERS))
     os.truncate(backup, int(rng.random() * backup.stat().st_size))
     cluster.write(0)
-    layout.stop_all()
-    layout.restore(check=False)
-    layout.start_all()
+    assert "checksum" in (output := layout.restore(check=False)), output
 
 
 def choose_survivor(cluster: Cluster, rng: random.Random) -> int:
@@ -154,8 +160,7 @@ def choose_survivor(cluster: Cluster, rng: random.Random) -> int:
 
 def lost_quorum(cluster: Cluster, rng: random.Random) -> None:
     choose_survivor(cluster, rng)
-    cluster.layout.restore()
-    cluster.layout.start_all()
+    cluster.layout.rebuild()
 
 
 def refused_export(cluster: Cluster, rng: random.Random) -> None:
@@ -167,7 +172,7 @@ def refused_export(cluster: Cluster, rng: random.Random) -> None:
     layout.stop_all()
     layout.lose_disk(member)
     assert EMPTY_DISK.search(output := layout.follow("survivor-export", member, check=False)), output
-    layout.restore(check=False)
+    assert "no such file" in (output := layout.restore(check=False)), output
     assert older in map(Path.read_bytes, layout.work.glob("backup.db*")), "the older backup is gone"
     others = sorted(set(MEMBERS) - {member})
     for other in others:
@@ -224,12 +229,9 @@ def salvaged_log(cluster: Cluster, rng: random.Random) -> None:
         layout.kill(member)
     damage = f"sed -i s/{marker}/{'x' * len(marker)}/ $(grep -l {marker} /var/lib/etcd/member/wal/*.wal)"
     layout.shell(survivor, damage)
-    for step in ("salvage-export", "restore-survivor"):
-        layout.follow(step, survivor)
-    layout.start(survivor)
-    cluster.check([survivor])
+    layout.follow("salvage-export", survivor)
+    layout.rebuild()
     assert "Status: true" in layout.operate("quoratectl auth status")
-    grow(layout, survivor)
 
 
 def lost_cluster(cluster: Cluster, rng: random.Random) -> None:
@@ -239,7 +241,7 @@ def lost_cluster(cluster: Cluster, rng: random.Random) -> None:
     words = {"/mnt/quorate-archive": (archive := str(layout.tmp / "archive"))}
 
     def follow(step: str) -> str:
-        return layout.shell(0, layout.manual.step(step, words))
+        return layout.operate(layout.manual.step(step, words))
 
     def wait_until_archived() -> None:
         revision = json.loads(cluster.call(0, "get token -w json"))["header"]["revision"]
@@ -255,12 +257,11 @@ def lost_cluster(cluster: Cluster, rng: random.Random) -> None:
     for member in MEMBERS:
         layout.kill(member)
         layout.lose_disk(member)
-    words["ID"] = TIMELINE.findall(listing := follow("archive-list"))[-1]
-    (bump,) = re.findall(r"--bump-revision \d+ --mark-compacted", follow("archive-export"))
-    for member in MEMBERS:
-        layout.shell(member, layout.manual.step("restore", layout.words(member) | {"backup.db": f"backup.db {bump}"}))
+    listing = follow("archive-check")
+    # These members need no --await-restore, because they find their own history in the archive.
     for member in MEMBERS:
         layout.start(member, f"--archive={archive}")
+    follow("archive-restore")
     wait_until_archived()
     assert set(TIMELINE.findall(follow("archive-check"))) > set(TIMELINE.findall(listing)), "there is no new timeline"
 
@@ -295,19 +296,6 @@ def reboot(cluster: Cluster, rng: random.Random) -> None:
     assert re.search(r"(?s)Stopped quorate\.service.*Stopped target network-online", log), log
 
 
-def partial_restore(cluster: Cluster, rng: random.Random) -> None:
-    """One volume is read-only. The restore must then replace no member's data, and must not report success."""
-    layout = cluster.layout
-    layout.back_up(0)
-    cluster.write(0)
-    volumes = [{"type": "volume", "source": (name := rng.choice(layout.names)), "target": "/data", "read_only": True}]
-    (layout.work / "fault.yaml").write_text(json.dumps({"services": {name: {"volumes": volumes}}}))
-    script = f"export COMPOSE_FILE=compose.yaml:fault.yaml\n{layout.manual.step('compose-restore')}"
-    output = layout.shell(0, script, check=False)
-    assert "read-only file system" in output.lower() and "Restored all members" not in output, output
-    layout.start_all()
-
-
 def docker_restart(cluster: Cluster, rng: random.Random) -> None:
     """The members must return without a command, although Docker may give them each other's addresses."""
     cluster.layout.shell(0, "systemctl restart docker")
@@ -331,10 +319,10 @@ def main(tmp: Path, server: Path, name: str, seed: str) -> None:
 
     layout, rng = LAYOUTS[name](tmp), random.Random(f"{name} {seed}")
     cluster = Cluster(layout)
-    drills = [lost_disk, replaced_data, restored_backup, truncated_backup, lost_quorum, refused_export]
+    drills = [lost_disk, replaced_data, restored_backup, rebuilt_cluster, truncated_backup, lost_quorum, refused_export]
     drills += [second_cluster, forced_cluster, salvaged_log, lost_cluster] if isinstance(layout, Plain) else []
     drills += [crash, power_cut, reboot] if isinstance(layout, Service) else []
-    drills += [partial_restore, docker_restart, docker_power_cut] if isinstance(layout, Compose) else []
+    drills += [docker_restart, docker_power_cut] if isinstance(layout, Compose) else []
     try:
         for drill in rng.sample(drills, len(drills)):
             print(f"{name}, seed {seed}: {drill.__name__}", flush=True)

@@ -22,6 +22,8 @@ MEMBERS = (0, 1, 2)
 ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 # Logins and elections would otherwise take most of the time.
 FAST = {"ETCD_BCRYPT_COST": "4", "ETCD_HEARTBEAT_INTERVAL": "50", "ETCD_ELECTION_TIMEOUT": "500"}
+# A restore asks only on a terminal.
+CONFIRMED = {"quoratectl restore": "quoratectl restore --yes"}
 
 
 def write_program(path: Path, command: str) -> None:
@@ -87,8 +89,12 @@ class Layout(ABC):
     @abstractmethod
     def lose_disk(self, member: int) -> None: ...
 
-    def start(self, member: int) -> None:
-        self.follow("start", member)
+    @abstractmethod
+    def start(self, member: int) -> None: ...
+
+    @abstractmethod
+    def start_empty(self) -> None:
+        """Moves the data of the stopped members aside, and starts a cluster that awaits a restore."""
 
     def stop(self, member: int) -> None:
         self.follow("stop", member)
@@ -111,9 +117,13 @@ class Layout(ABC):
     def back_up(self, member: int) -> None:
         self.operate("quoratectl snapshot save backup.db --replace", member)
 
-    def restore(self, check: bool = True) -> None:
-        for member in MEMBERS:
-            self.follow("restore", member, check)
+    def restore(self, check: bool = True) -> str:
+        return self.operate(self.manual.step("restore", CONFIRMED), check=check)
+
+    def rebuild(self) -> None:
+        """Replaces the stopped cluster with the contents of backup.db."""
+        self.start_empty()
+        self.restore()
 
 
 class Plain(Layout):
@@ -170,6 +180,11 @@ class Plain(Layout):
             words = [*self.entrances[member], "bash", "-c", command]
             self.servers[member] = subprocess.Popen(words, env=os.environ | self.env, stdout=log, stderr=log)
 
+    def start_empty(self) -> None:
+        for member in MEMBERS:
+            self.follow("set-aside", member, check=False)
+            self.start(member, "--await-restore")
+
     def stop(self, member: int) -> None:
         self.servers[member].terminate()
         self.servers[member].wait(TIMEOUT)
@@ -198,7 +213,9 @@ class Service(Layout):
 
     def __init__(self, tmp: Path) -> None:
         super().__init__(tmp)
-        self.manual = Manual("systemd.md")
+        self.manual = Manual("systemd.md", "backup.md")
+        # systemd.md refers to some steps of this page.
+        self.recovery = Manual("recovery.md")
         # The package gets scripts that run the programs, because compressing the programs takes longer than the test.
         for program in (tmp / "bin").iterdir():
             write_program(tmp / "packaged" / program.name, str(program))
@@ -227,6 +244,19 @@ class Service(Layout):
         lines = [text + ", ".join(order) for order in permutations(names)]
         command = "systemctl show --value --property StatusText quorate"
         wait(f"the status is {lines[0]!r}", lambda: self.shell(member, command).strip() in lines)
+
+    def follow(self, step: str, member: int = 0, check: bool = True) -> str:
+        if not step.startswith("survivor-"):
+            return super().follow(step, member, check)
+        words = {"/var/lib/etcd": "/var/lib/quorate/member", "m1": f"m{member}", "survivor.db": "backup.db"}
+        return self.shell(member, self.recovery.step(step, words), check)
+
+    def start(self, member: int) -> None:
+        self.shell(member, "systemctl start --no-block quorate")
+
+    def start_empty(self) -> None:
+        for member in MEMBERS:
+            self.follow("start-empty", member)
 
     def kill(self, member: int) -> None:
         self.shell(member, "systemctl kill --kill-whom main --signal KILL quorate; systemctl stop quorate")
@@ -272,7 +302,10 @@ class Compose(Layout):
         self.shell(member, f"docker compose up --detach {self.names[member]}")
 
     def start_all(self) -> None:
-        self.follow("start")
+        self.shell(0, "docker compose up --detach --wait")
+
+    def start_empty(self) -> None:
+        self.follow("start-empty")
 
     def stop_all(self) -> None:
         self.follow("stop")
@@ -289,5 +322,5 @@ class Compose(Layout):
         self.shell(member, "rm -f backup.db")
         self.follow("backup", member)
 
-    def restore(self, check: bool = True) -> None:
-        self.follow("restore", check=check)
+    def restore(self, check: bool = True) -> str:
+        return self.shell(0, self.manual.step("compose-restore", CONFIRMED), check)
