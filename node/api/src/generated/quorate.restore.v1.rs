@@ -210,7 +210,10 @@ pub mod restore_client {
         pub async fn begin_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::BeginRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -232,7 +235,10 @@ pub mod restore_client {
         pub async fn stage_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::StageRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -254,7 +260,10 @@ pub mod restore_client {
         pub async fn commit_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -276,7 +285,10 @@ pub mod restore_client {
         pub async fn abort_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -298,7 +310,10 @@ pub mod restore_client {
         pub async fn restore_status(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -438,7 +453,9 @@ pub mod restore_server {
                 "/quorate.restore.v1.Restore/BeginRestore" => {
                     #[allow(non_camel_case_types)]
                     struct BeginRestoreSvc<T: Restore>(pub Arc<T>);
-                    impl<T: Restore> tonic::server::UnaryService<super::BeginRestoreRequest>
+                    impl<
+                        T: Restore,
+                    > tonic::server::UnaryService<super::BeginRestoreRequest>
                     for BeginRestoreSvc<T> {
                         type Response = super::RestoreResponse;
                         type Future = BoxFuture<
@@ -481,7 +498,9 @@ pub mod restore_server {
                 "/quorate.restore.v1.Restore/StageRestore" => {
                     #[allow(non_camel_case_types)]
                     struct StageRestoreSvc<T: Restore>(pub Arc<T>);
-                    impl<T: Restore> tonic::server::UnaryService<super::StageRestoreRequest>
+                    impl<
+                        T: Restore,
+                    > tonic::server::UnaryService<super::StageRestoreRequest>
                     for StageRestoreSvc<T> {
                         type Response = super::RestoreResponse;
                         type Future = BoxFuture<
@@ -524,7 +543,9 @@ pub mod restore_server {
                 "/quorate.restore.v1.Restore/CommitRestore" => {
                     #[allow(non_camel_case_types)]
                     struct CommitRestoreSvc<T: Restore>(pub Arc<T>);
-                    impl<T: Restore> tonic::server::UnaryService<super::CommitRestoreRequest>
+                    impl<
+                        T: Restore,
+                    > tonic::server::UnaryService<super::CommitRestoreRequest>
                     for CommitRestoreSvc<T> {
                         type Response = super::RestoreResponse;
                         type Future = BoxFuture<
@@ -567,7 +588,9 @@ pub mod restore_server {
                 "/quorate.restore.v1.Restore/AbortRestore" => {
                     #[allow(non_camel_case_types)]
                     struct AbortRestoreSvc<T: Restore>(pub Arc<T>);
-                    impl<T: Restore> tonic::server::UnaryService<super::AbortRestoreRequest>
+                    impl<
+                        T: Restore,
+                    > tonic::server::UnaryService<super::AbortRestoreRequest>
                     for AbortRestoreSvc<T> {
                         type Response = super::RestoreResponse;
                         type Future = BoxFuture<
@@ -610,7 +633,9 @@ pub mod restore_server {
                 "/quorate.restore.v1.Restore/RestoreStatus" => {
                     #[allow(non_camel_case_types)]
                     struct RestoreStatusSvc<T: Restore>(pub Arc<T>);
-                    impl<T: Restore> tonic::server::UnaryService<super::RestoreStatusRequest>
+                    impl<
+                        T: Restore,
+                    > tonic::server::UnaryService<super::RestoreStatusRequest>
                     for RestoreStatusSvc<T> {
                         type Response = super::RestoreResponse;
                         type Future = BoxFuture<
