@@ -126,7 +126,7 @@ impl<'a> Pages<'a> {
         if self.template.revision == 0 {
             self.template.revision = page.header.as_ref().map_or(0, |header| header.revision);
         }
-        self.window.advance(page);
+        let previous_limit = self.limit;
         self.cautious_keys = self.cautious_keys.saturating_sub(page.kvs.len());
         if !page.kvs.is_empty() {
             let bytes = PAGE_BYTES.min(self.client.config().max_recv_bytes / 2);
@@ -134,5 +134,8 @@ impl<'a> Pages<'a> {
             let grown = if self.cautious_keys == 0 { self.limit.max(GROWTH * page.kvs.len()) } else { self.limit };
             self.limit = fitting.min(grown).clamp(1, self.limits.max);
         }
+        // A window that fits the first, small pages would need many requests to widen again.
+        let is_warming_up = !self.template.keys_only && self.limit >= 2 * previous_limit;
+        self.window.advance(page, !is_warming_up);
     }
 }

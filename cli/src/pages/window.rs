@@ -45,7 +45,7 @@ impl Window {
     }
 
     /// Moves past `page`, which is the response to the request for [`range`](Self::range).
-    pub(super) fn advance(&mut self, page: &RangeResponse) {
+    pub(super) fn advance(&mut self, page: &RangeResponse, may_narrow: bool) {
         let Some((_, end)) = self.range() else { return };
         let (Some(first), Some(last)) = (page.kvs.first(), page.kvs.last()) else {
             self.widen(2 * self.step_bits);
@@ -56,7 +56,7 @@ impl Window {
         self.last_key = Some(Bytes::copy_from_slice(&last.key));
         self.forks.insert(page_bits - page_bits % 8);
         if page.more {
-            if page.count.unsigned_abs() > PAGES_MAX * page.kvs.len() as u64 {
+            if may_narrow && page.count.unsigned_abs() > PAGES_MAX * page.kvs.len() as u64 {
                 self.shared_bits = self.shared_bits.max(page_bits.saturating_sub(STEP_BITS));
             }
             self.skip_to([&last.key[..], b"\0"].concat().into());
@@ -134,7 +134,7 @@ mod tests {
             let found = within(keys, &start, &end);
             let kvs = found.iter().take(limit).map(|key| KeyValue { key: key.clone(), ..Default::default() }).collect();
             let page = RangeResponse { header: None, kvs, more: found.len() > limit, count: found.len() as i64 };
-            window.advance(&page);
+            window.advance(&page, true);
             read.extend(page.kvs.into_iter().map(|kv| kv.key));
             cost.requests += 1;
             cost.counted_keys += found.len();

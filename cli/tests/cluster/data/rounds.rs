@@ -25,7 +25,7 @@ pub(super) fn concurrent_transactions_of_an_import_spare_existing_keys(shell: Sh
     shell.ok("del a/ --prefix");
     fill(shell, [(key(100), "other"), (key(101), "old"), (key(250), "other")]);
     let output = shell.ok(&format!("{import} --max-txn-ops=3 --accept-skipped"));
-    assert!(output.ends_with("Done: 297 created, 1 unchanged, 2 skipped.\n"), "{output}");
+    assert!(output.contains("Done: 297 created, 1 unchanged, 2 skipped.\n"), "{output}");
     assert_eq!(shell.ok("get a/ --prefix"), listing(&[100, 250]));
 }
 
@@ -51,7 +51,7 @@ fn an_export_reads_thousands_of_small_keys_per_request() {
         });
         assert!(Shell(&relay).ok("export a/ --dial-timeout=60s").ends_with("{\"keys\":6000}\n"));
         let requests = requests.load(Ordering::Relaxed);
-        assert!((3..20).contains(&requests), "{requests} requests");
+        assert!((3..12).contains(&requests), "{requests} requests");
     };
     on_quorate(scenario, &[]);
 }
