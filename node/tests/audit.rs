@@ -255,3 +255,14 @@ async fn the_file_is_rotated_and_recovers_from_errors() {
     fs::remove_dir(&log).unwrap();
     logged("\"dropped\":1}\n").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_is_recorded_as_a_write() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("audit.log");
+    let mut node = started(&log, &[]);
+    let revision = crate::restore::restore(&node, &crate::restore::save(&node).await).await;
+    node.terminate();
+    let commit = json!({"method": "CommitRestore", "restore": "1", "replaces_users": false, "revision": revision});
+    assert_ends_with(&log, &[json!({"method": "BeginRestore", "restore": "1"}), commit]);
+}

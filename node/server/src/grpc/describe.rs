@@ -34,6 +34,8 @@ pub(super) fn method(rpc: Rpc) -> Box<Record> {
         Rpc::Authenticate | Rpc::Snapshot | Rpc::UserGet | Rpc::UserList | Rpc::RoleGet | Rpc::RoleList => {
             Kind::Sensitive
         }
+        // Clients may repeat these calls as they repeat reads. The chunks in between change no data.
+        Rpc::BeginRestore | Rpc::CommitRestore | Rpc::AbortRestore => Kind::Write,
         _ if rpc.row().kind == client::Kind::Write => Kind::Write,
         _ => Kind::Read,
     };

@@ -157,3 +157,13 @@ fn a_late_reply_does_not_replace_a_newer_one_and_a_huge_reply_is_not_cached() {
     assert!(cache.finish(cache.miss(0, request("b", "")), &huge).is_none());
     assert_eq!(cache.hit(0, request("b", "")), None);
 }
+
+#[test]
+fn a_compacted_watcher_ends_the_replies_that_no_watch_could_continue() {
+    let mut cache = Cache::default();
+    cache.fill(0, request("old", ""), 9);
+    cache.fill(0, request("new", ""), 10);
+    cache.compacted(10);
+    cache.fill(0, request("late", ""), 9);
+    assert_eq!(["old", "new", "late"].map(|key| cache.hit(0, request(key, ""))), [None, Some(10), None]);
+}
