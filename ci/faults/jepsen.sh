@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Injects faults into clusters of real servers under client load, and checks every response.
-#   ci/faults/jepsen.sh [FLAGS]              a five-minute mix of all faults and workloads
+#   ci/faults/jepsen.sh [FLAGS]              a six-minute mix of all faults and workloads
 #   ci/faults/jepsen.sh pairs [FLAGS]        every fault with every workload, on ten clusters for four hours in total, two per core at a time
 #   ci/faults/jepsen.sh power-cuts [FLAGS]   1,000 power cuts with one member, and 1,000 with three
 #   ci/faults/jepsen.sh routes [FLAGS]       20 minutes through the gRPC proxy and the JSON gateway, with and without authentication
@@ -113,5 +113,6 @@ case ${1:-} in
     share grpc-proxy 1 --via grpc-proxy "$@"
     share grpc-proxy-auth 1 --via grpc-proxy --auth "$@"
     share json-gateway-auth 1 --via json-gateway --auth "$@"
+    share restore 2 --nemesis restore --pause 500ms "$@"
     ;;
 esac

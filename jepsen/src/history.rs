@@ -1,6 +1,7 @@
 //! Records the requests of clients, their responses, and the times of both.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_core::command::Outcome;
 use quorate_core::error::Error;
@@ -49,6 +50,21 @@ pub enum Op {
     },
     /// Deletes a lease and its keys. (etcd: LeaseRevoke)
     LeaseRevoke(LeaseId),
+    /// Replaces all keys and leases, as `quoratectl restore` does. The store skips at least one revision, and compacts
+    /// the history before its new revision.
+    ///
+    /// Only the response names that revision, so find out how a restore has ended and record that. While a restore is
+    /// pending, a history that cannot be explained without it is [undecided](crate::witness::Failure::Undecided).
+    Restore(Arc<Backup>),
+}
+
+/// The keys and leases that a restore puts into the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Backup {
+    /// The keys, which keep their revisions and versions.
+    pub keys: Vec<KeyValue>,
+    /// The leases.
+    pub leases: Vec<Lease>,
 }
 
 /// The response to a successful request.
@@ -68,6 +84,8 @@ pub enum Response {
     LeaseGrant(Lease, Revision),
     /// The response to [`Op::LeaseRevoke`], with the store's revision after the revocation.
     LeaseRevoke(Revision),
+    /// The response to [`Op::Restore`], with the store's new revision.
+    Restore(Revision),
 }
 
 impl Response {
@@ -79,7 +97,7 @@ impl Response {
             Self::DeleteRange(r) => r.revision,
             Self::Txn(r) => r.revision,
             Self::Range(r) => r.revision,
-            Self::Compact(r) | Self::LeaseGrant(_, r) | Self::LeaseRevoke(r) => *r,
+            Self::Compact(r) | Self::LeaseGrant(_, r) | Self::LeaseRevoke(r) | Self::Restore(r) => *r,
         }
     }
 
@@ -133,6 +151,14 @@ impl Operation {
         match &self.status {
             Status::Returned(response) => Some(response),
             Status::Pending | Status::Refused(_) | Status::Failed => None,
+        }
+    }
+
+    /// Returns the new revision if the operation is a restore that has succeeded.
+    pub(crate) fn restored_at(&self) -> Option<Revision> {
+        match self.response()? {
+            Response::Restore(revision) => Some(*revision),
+            _ => None,
         }
     }
 }

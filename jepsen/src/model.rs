@@ -8,6 +8,9 @@ use quorate_core::error::Error;
 use quorate_core::request::{Lease, PutRequest, RangeRequest, RangeResult, TxnRequest, TxnResult};
 use quorate_core::{LeaseId, Revision, Ttl};
 
+use crate::history::Backup;
+
+mod jumps;
 mod kv;
 mod range;
 mod txn;
@@ -108,6 +111,17 @@ impl Model {
             | Command::Auth(_)
             | Command::Members(_) => Outcome::Done,
         })
+    }
+
+    /// Replaces all keys and leases at `revision`, and compacts the history before it.
+    ///
+    /// # Panics
+    /// Panics unless `revision` is above the current revision.
+    pub fn restore(&mut self, backup: &Backup, revision: Revision) {
+        self.kv.restore(&backup.keys, revision);
+        self.leases = backup.leases.iter().map(|lease| (lease.id, lease.ttl)).collect();
+        self.compacted = revision;
+        self.kv.compact(revision);
     }
 
     /// Reads a range.

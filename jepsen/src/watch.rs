@@ -1,5 +1,6 @@
 //! Checks a watcher's responses against the store's history. Events must be ordered, unique, atomic, complete and
-//! resumable, and must match the writes. (etcd: Watch)
+//! resumable, and must match the writes. (etcd: Watch) A restore has no events, so it must cancel every watcher that
+//! waits for an earlier revision.
 //!
 //! The store's history comes from a [`Kv`] with every revision, such as the one in the [`crate::witness::Witness`] of
 //! the writers' history.
@@ -168,6 +169,14 @@ impl Watcher {
         let Some(next) = self.next else { return self.violation("the watcher was never created") };
         match self.expected(truth, next, through).next() {
             Some(change) => self.violation(&format!("never delivered: {}", show(change))),
+            None => self.check_not_restored(truth, next, through),
+        }
+    }
+
+    /// Checks that a watcher that waits for revision `next` can reach `through` without passing a restore.
+    fn check_not_restored(&self, truth: Truth<'_>, next: Revision, through: Revision) -> Result<(), Violation> {
+        match truth.kv.restored_by(through).filter(|restored| *restored > next) {
+            Some(restored) => self.violation(&format!("not canceled by the restore at {restored}, waiting for {next}")),
             None => Ok(()),
         }
     }
@@ -217,6 +226,7 @@ impl Watcher {
         if last > response.revision || last > truth.kv.revision() {
             return self.violation(&format!("an event of revision {last}, which does not exist"));
         }
+        self.check_not_restored(truth, next, last)?;
         // The response must have all events from `next` to its last revision.
         let mut received = events.iter();
         for expected in self.expected(truth, next, last) {
@@ -244,6 +254,7 @@ impl Watcher {
         if let Some(change) = self.expected(truth, next, revision).next() {
             return self.violation(&format!("progress to {revision} without {}", show(change)));
         }
+        self.check_not_restored(truth, next, revision)?;
         self.next = Some(next.max(Revision(revision.0 + 1)));
         Ok(())
     }
@@ -256,8 +267,7 @@ impl Watcher {
         through: Revision,
     ) -> impl Iterator<Item = &'k Change> + use<'k> {
         let Request { range, no_put, no_delete, .. } = self.request.clone();
-        let through = through.min(truth.kv.revision());
-        (from.0.max(2)..=through.0).flat_map(move |revision| truth.kv.changes(Revision(revision))).filter(
+        truth.kv.revisions(from.max(Revision(2))..=through).flat_map(move |revision| truth.kv.changes(revision)).filter(
             move |change| {
                 let dropped = match change {
                     Change::Put { .. } => no_put,

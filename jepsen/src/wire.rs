@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use quorate_api::quorate::restore::v1::RestoreResponse;
 use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::error::Error;
 use quorate_core::request::{
@@ -15,10 +16,11 @@ use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use crate::history::{Op, Response};
 
 mod requests;
+mod restore;
 
 pub use requests::{keys_of, operation};
 
-/// Returns the gRPC path of the method that executes `op`.
+/// Returns the gRPC path of the method that executes `op`. A restore takes several calls, so it only has a name.
 #[must_use]
 pub fn path(op: &Op) -> &'static str {
     match op {
@@ -29,10 +31,11 @@ pub fn path(op: &Op) -> &'static str {
         Op::Compact(_) => "/etcdserverpb.KV/Compact",
         Op::LeaseGrant { .. } => "/etcdserverpb.Lease/LeaseGrant",
         Op::LeaseRevoke(_) => "/etcdserverpb.Lease/LeaseRevoke",
+        Op::Restore(_) => restore::NAME,
     }
 }
 
-/// Encodes the request for `op`.
+/// Encodes the request for `op`. The encoding of a restore is only for recorded histories.
 #[must_use]
 pub fn encode(op: &Op) -> Bytes {
     let bytes = match op {
@@ -43,6 +46,7 @@ pub fn encode(op: &Op) -> Bytes {
         Op::Compact(revision) => pb::CompactionRequest { revision: revision.0, physical: false }.encode_to_vec(),
         Op::LeaseGrant { id, ttl } => pb::LeaseGrantRequest { ttl: ttl.0, id: id.map_or(0, |id| id.0) }.encode_to_vec(),
         Op::LeaseRevoke(id) => pb::LeaseRevokeRequest { id: id.0 }.encode_to_vec(),
+        Op::Restore(backup) => restore::encode(backup),
     };
     bytes.into()
 }
@@ -66,6 +70,7 @@ pub fn decode(op: &Op, bytes: Bytes) -> Response {
         Op::LeaseRevoke(_) => {
             Response::LeaseRevoke(revision(message::<pb::LeaseRevokeResponse>(bytes).header.as_ref()))
         }
+        Op::Restore(_) => Response::Restore(Revision(message::<RestoreResponse>(bytes).revision)),
     }
 }
 

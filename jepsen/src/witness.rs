@@ -5,6 +5,8 @@
 //! revision order must predict every field of every response. Third, leases, compactions and refusals, which have no
 //! revisions of their own, must be consistent with that order.
 //!
+//! A restore is a write whose revision lies more than one above the revision before it.
+//!
 //! If no response claims a revision, it was created by an operation with an unknown outcome or by a lease that expired.
 //! The replay then searches for the cause, guided by what other responses and observations show about that revision.
 //! Recording watch events as observations makes this search smaller.
@@ -64,7 +66,7 @@ pub struct Witness {
     pub kv: Kv,
     /// The revision of the checkpoint after which the witness begins, or 1 for a complete history.
     pub after: Revision,
-    /// The cause of each revision. Index `i` belongs to revision `after + 1 + i`.
+    /// The cause of each revision that follows `after`. A restore [skips revisions](Kv::revisions), which have no entry.
     pub authors: Vec<Author>,
     unclaimed: replay::Unclaimed,
     /// Refusals for which only a revision that nobody has seen yet can be the reason.
@@ -85,7 +87,7 @@ impl Witness {
 
     /// Each revision that it explains, and who made it.
     fn authors(&self) -> impl Iterator<Item = (Author, Revision)> {
-        self.authors.iter().copied().zip((self.after.0 + 1..).map(Revision))
+        self.authors.iter().copied().zip(self.kv.revisions(self.after.next()..=self.kv.revision()))
     }
 
     /// The operations that made the revisions which it explains.
@@ -94,8 +96,7 @@ impl Witness {
     }
 
     fn author(&self, revision: Revision) -> Option<Author> {
-        let i = usize::try_from(revision.0 - self.after.0 - 1).ok()?;
-        self.authors.get(i).copied()
+        self.authors.get(self.kv.index_after(self.after, revision)?).copied()
     }
 }
 
@@ -138,7 +139,8 @@ pub struct Violation {
 pub enum Failure {
     /// No order of the operations explains the history.
     Violated(Violation),
-    /// The search reached its limit. The violation is the one at the highest revision that it reached.
+    /// The search reached its limit, or a restore is pending. The violation is the one at the highest revision that the
+    /// search reached.
     Undecided(Violation),
 }
 
@@ -192,11 +194,22 @@ impl Checker {
     /// Returns the same failures as [`check`].
     pub fn check(&self, history: &History) -> Result<Witness, Failure> {
         let order = real_time::check(history, &self.checkpoint).map_err(Failure::Violated)?;
-        let mut replay = replay::Replay::new(history, &self.checkpoint, &order).map_err(Failure::Violated)?;
+        let is_pending_restore = |it: &Operation| matches!(it.op, Op::Restore(_)) && it.status == Status::Pending;
+        self.replay(history, &order).map_err(|failure| match failure {
+            Failure::Violated(violation) if history.operations().any(|(_, it)| is_pending_restore(it)) => {
+                Failure::Undecided(violation)
+            }
+            failure => failure,
+        })
+    }
+
+    /// Searches for a sequence of writes that explains all responses and refusals.
+    fn replay(&self, history: &History, order: &real_time::RealTimeOrder) -> Result<Witness, Failure> {
+        let mut replay = replay::Replay::new(history, &self.checkpoint, order).map_err(Failure::Violated)?;
         loop {
             replay.run()?;
             let witness = replay.witness();
-            match refusals::check(history, &self.checkpoint, &order, replay.leases(), witness) {
+            match refusals::check(history, &self.checkpoint, order, replay.leases(), witness) {
                 Ok(tentative_refusals) => return Ok(Witness { tentative_refusals, ..replay.into_witness() }),
                 Err(possible_violation) => replay.revise(possible_violation)?,
             }

@@ -16,7 +16,7 @@ use crate::support::{BUSY, Shape, history};
 const OBSERVED: Shape =
     Shape { operations: 1_500, unique_values: true, observed_percent: 100, unknown_percent: 10, ..BUSY };
 /// No answer mentions a revision that is so much older than the newest.
-const WINDOW: i64 = 300;
+const WINDOW: usize = 300;
 
 /// The result of checking a history piece by piece.
 struct Piecewise {
@@ -61,7 +61,8 @@ fn piecewise(whole: &History, seed: u64, interval: u64) -> Piecewise {
         if rng.below(interval) == 0 {
             match checker.check(&history) {
                 Ok(witness) => {
-                    let oldest = Revision(witness.kv.revision().0 - WINDOW);
+                    let mut revisions = witness.kv.revisions(Revision(1)..=witness.kv.revision());
+                    let oldest = revisions.nth_back(WINDOW).unwrap_or(Revision(1));
                     if checker.checkpoint(
                         &mut history,
                         witness,
@@ -95,6 +96,12 @@ proptest! {
         }
         // Those of unknown outcome that never happened stay, a twentieth of all.
         prop_assert!(result.checkpoints == 0 || result.retained_max < 500, "{} retained", result.retained_max);
+    }
+
+    #[test]
+    fn correct_histories_with_restores_pass(seed: u64, interval in 20..200_u64) {
+        let result = piecewise(&history(seed, crate::restore::RESTORING).history, seed, interval);
+        prop_assert!(result.verdict.is_ok(), "{}", result.verdict.unwrap_err());
     }
 
     /// One answer is another one's: if the whole history shows it, so do its pieces.

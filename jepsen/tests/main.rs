@@ -9,6 +9,7 @@ mod direct;
 mod memory;
 mod objects;
 mod recorded;
+mod restore;
 mod search;
 mod store;
 mod support;

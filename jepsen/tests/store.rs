@@ -53,6 +53,7 @@ proptest! {
                 Op::Compact(revision) => Command::Compact { revision },
                 Op::LeaseGrant { id, ttl } => Command::LeaseGrant(Lease { id: id.unwrap_or(LeaseId(7)), ttl }),
                 Op::LeaseRevoke(id) => Command::LeaseRevoke(id),
+                Op::Restore(_) => unreachable!("this shape has no restores"),
             };
             let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: i };
             let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command.clone(), Author::Nobody)));

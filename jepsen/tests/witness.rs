@@ -63,7 +63,7 @@ fn first_kv(response: &mut Response) -> Option<&mut KeyValue> {
         Response::Put(put) => put.prev_kv.as_mut(),
         Response::DeleteRange(delete) => delete.prev_kvs.first_mut(),
         Response::Txn(txn) => in_txn(txn),
-        Response::Compact(_) | Response::LeaseGrant(..) | Response::LeaseRevoke(_) => None,
+        Response::Compact(_) | Response::LeaseGrant(..) | Response::LeaseRevoke(_) | Response::Restore(_) => None,
     }
 }
 

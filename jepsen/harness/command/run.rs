@@ -17,6 +17,7 @@ pub(crate) mod pause;
 mod proxy;
 mod recorder;
 mod report;
+mod restore;
 mod rot;
 mod upgrade;
 mod workload;
@@ -73,7 +74,7 @@ pub(crate) struct Flags {
     /// The workloads to run, among which the clients are divided. By default, all of them
     #[arg(long, value_enum, value_delimiter = ',')]
     workload: Vec<Workload>,
-    /// The faults to inject, one at a time. By default, all that are possible for this cluster except kill9 and wipe
+    /// The faults to inject, one at a time. By default, all that are possible for this cluster except kill9, wipe and restore
     #[arg(long, value_enum, value_delimiter = ',')]
     nemesis: Vec<Fault>,
     /// Inject no faults
@@ -138,6 +139,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
             && (!fault.needs_disk() || has_disks)
             && (*fault != Fault::Slow || flags.network == Kind::Proxies)
             && (*fault != Fault::KillProxy || flags.via == Via::GrpcProxy)
+            && (*fault != Fault::Restore || (flags.via != Via::JsonGateway && versions.is_none()))
             && (*fault != Fault::Upgrade || versions.is_some())
     };
     let faults = if flags.calm || plan.is_some() {

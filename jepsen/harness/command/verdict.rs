@@ -22,9 +22,12 @@ const CHECK_ENTRIES: usize = 20_000;
 const LOST_AFTER_NANOS: u64 = 120_000_000_000;
 /// The number of revisions kept for reads and watchers that are behind. A member may lag by any amount, so reads and
 /// watchers that are further behind are counted instead of checked.
-const REVISIONS_KEPT: i64 = 100_000;
+const REVISIONS_KEPT: usize = 100_000;
 /// No client uses a lease for longer than this.
 const LEASE_USE_NANOS: u64 = 600_000_000_000;
+/// After a restore, a slow watcher may still reveal revisions before it that no other client has seen. The history is
+/// not truncated for this long.
+const RESTORE_GRACE_NANOS: u64 = 3_000_000_000;
 /// An anomaly is shown with at most this many other calls that ran at the same time.
 const CONTEXT_CALLS: usize = 30;
 
@@ -37,11 +40,15 @@ pub(crate) struct Verdict {
     /// The newest revision that may have been compacted.
     compacted: Revision,
     /// The number of revisions to keep, normally [`REVISIONS_KEPT`].
-    revisions_kept: i64,
+    revisions_kept: usize,
     /// The oldest revision that the checker still has.
     oldest: Revision,
     /// Until when each lease may be in use.
     leases: BTreeMap<LeaseId, u64>,
+    /// The restore whose outcome is not known yet. Checks wait for it.
+    pending_restore: Option<OpId>,
+    /// The history is not truncated before this time.
+    keeps_history_until: u64,
     unchecked: usize,
     now: u64,
     /// The number of operations and watch events so far.
@@ -84,6 +91,8 @@ impl Default for Verdict {
             revisions_kept: REVISIONS_KEPT,
             oldest: Revision(1),
             leases: BTreeMap::new(),
+            pending_restore: None,
+            keeps_history_until: 0,
             unchecked: 0,
             now: 0,
             operations: 0,
@@ -108,7 +117,12 @@ impl Verdict {
                 if let Op::Compact(revision) = op {
                     self.compacted = self.compacted.max(revision);
                 }
-                self.history.invoke(*client, at, op);
+                let is_restore = matches!(op, Op::Restore(_));
+                if is_restore && let Some(anomaly) = self.check(false) {
+                    return Ok(Some(anomaly));
+                }
+                let id = self.history.invoke(*client, at, op);
+                self.pending_restore = self.pending_restore.or(is_restore.then_some(id));
                 self.operations += 1;
             }
             Event::Answer { operation, reply } => {
@@ -119,6 +133,11 @@ impl Verdict {
                     (Op::LeaseRevoke(lease), _) => Some((*lease, at)),
                     _ => None,
                 });
+                if let (Op::Restore(backup), Response::Restore(revision)) = (&op, &response) {
+                    self.leases.extend(backup.leases.iter().map(|lease| (lease.id, at + LEASE_USE_NANOS)));
+                    self.compacted = self.compacted.max(*revision);
+                    self.keeps_history_until = at + RESTORE_GRACE_NANOS;
+                }
                 if past_read(&op, &response).is_some_and(|revision| revision < self.oldest) {
                     self.too_old += 1;
                     self.history.fail(OpId(*operation), at);
@@ -163,6 +182,7 @@ impl Verdict {
                 }
             }
         }
+        self.pending_restore.take_if(|id| self.history.get(*id).completed.is_some());
         self.unchecked += 1;
         if self.unchecked < CHECK_ENTRIES {
             return Ok(None);
@@ -225,6 +245,10 @@ impl Verdict {
     }
 
     fn check(&mut self, is_end: bool) -> Option<Anomaly> {
+        if self.pending_restore.is_some() {
+            // Only a run that has failed or was interrupted ends like this.
+            return None;
+        }
         self.unchecked = 0;
         let witness = match self.checker.check(&self.history) {
             Ok(witness) => witness,
@@ -234,7 +258,9 @@ impl Verdict {
         if let Err((watcher, violation)) = self.check_watchers(&witness, is_end) {
             return Some(self.anomaly(format!("watcher {watcher}: {violation}"), &[]));
         }
-        self.checkpoint(witness);
+        if self.now >= self.keeps_history_until {
+            self.checkpoint(witness);
+        }
         None
     }
 
@@ -260,7 +286,8 @@ impl Verdict {
     fn checkpoint(&mut self, witness: Witness) {
         let oldest_waiting = self.history.operations().find(|(_, operation)| operation.completed.is_none());
         let since = oldest_waiting.map_or(self.now, |(_, operation)| operation.invoked.time).min(self.now);
-        let kept = Revision(witness.kv.revision().0 - self.revisions_kept);
+        let mut revisions = witness.kv.revisions(self.oldest..=witness.kv.revision());
+        let kept = revisions.nth_back(self.revisions_kept).unwrap_or(self.oldest);
         self.oldest = self.oldest.max(self.mentioned().fold(kept, Revision::min));
         // A watcher with previous values mentions the revision before its next one.
         let oldest_revision = Revision(self.oldest.0 - 1).max(Revision(1));

@@ -50,6 +50,7 @@ impl Display for Op {
             Self::LeaseGrant { id: Some(id), ttl } => write!(f, "grant lease {id} for {ttl} s"),
             Self::LeaseGrant { id: None, ttl } => write!(f, "grant any lease for {ttl} s"),
             Self::LeaseRevoke(id) => write!(f, "revoke lease {id}"),
+            Self::Restore(backup) => write!(f, "restore {} keys and {} leases", backup.keys.len(), backup.leases.len()),
         }
     }
 }
@@ -66,7 +67,7 @@ impl Display for Response {
             Self::Range(range) => show_range(f, range.count, range.more, &range.kvs),
             Self::Txn(txn) => show_responses(f, txn),
             Self::LeaseGrant(lease, _) => write!(f, ", lease {} for {} s", lease.id, lease.ttl),
-            Self::Compact(_) | Self::LeaseRevoke(_) => Ok(()),
+            Self::Compact(_) | Self::LeaseRevoke(_) | Self::Restore(_) => Ok(()),
         }
     }
 }

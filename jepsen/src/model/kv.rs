@@ -1,10 +1,12 @@
 //! Stores every version of every key. Only `Model` tracks which leases exist and which revisions are compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use quorate_core::request::{DeleteRangeRequest, DeleteRangeResult, KeyRange, KeyValue, PutRequest, PutResult};
 use quorate_core::{Blob, LeaseId, Revision};
+
+use super::jumps::Jumps;
 
 /// The change of one key in one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,10 +61,11 @@ pub struct Kv {
     keys: BTreeMap<Blob, Vec<Version>>,
     /// All changes, ascending in main and sub revision, also of a txn that is being executed.
     changes: Vec<Change>,
-    /// Where in `changes` revision `discarded` + 1 + i ends.
+    /// Where in `changes` each revision after `discarded` ends.
     ends: Vec<usize>,
     /// What the revisions up to this one changed was discarded.
     discarded: Revision,
+    jumps: Jumps,
     /// The keys of each lease that has any.
     attached: BTreeMap<LeaseId, BTreeSet<Blob>>,
 }
@@ -75,6 +78,7 @@ impl Default for Kv {
             changes: Vec::new(),
             ends: Vec::new(),
             discarded: Revision(1),
+            jumps: Jumps::default(),
             attached: BTreeMap::new(),
         }
     }
@@ -85,6 +89,28 @@ impl Kv {
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// Returns the revisions in `range` that the store has had. A restore skips revisions.
+    pub fn revisions(&self, range: RangeInclusive<Revision>) -> impl DoubleEndedIterator<Item = Revision> + use<> {
+        self.jumps.revisions(*range.start(), self.revision.min(*range.end()))
+    }
+
+    /// Returns the revision of the latest restore up to revision `at`.
+    #[must_use]
+    pub fn restored_by(&self, at: Revision) -> Option<Revision> {
+        self.jumps.latest(at)
+    }
+
+    /// Returns how many revisions the store has had after `after`, up to `through`.
+    pub(crate) fn count_revisions(&self, after: Revision, through: Revision) -> usize {
+        usize::try_from(self.jumps.position(through) - self.jumps.position(after)).unwrap_or(0)
+    }
+
+    /// Returns the index of `revision` among those that follow `after`, if the store has had it.
+    pub(crate) fn index_after(&self, after: Revision, revision: Revision) -> Option<usize> {
+        let exists = revision <= self.revision && self.jumps.at_or_before(revision) == revision;
+        self.count_revisions(after, revision).checked_sub(1).filter(|_| exists)
     }
 
     /// Returns `key` as of revision `at`.
@@ -114,11 +140,10 @@ impl Kv {
     }
 
     /// Returns the changes of `revision` in the order of sub revisions, or none if it does not exist or was discarded.
+    /// A restore has no changes, because watchers get no events for it.
     #[must_use]
     pub fn changes(&self, revision: Revision) -> &[Change] {
-        let Some(i) = usize::try_from(revision.0 - self.discarded.0 - 1).ok().filter(|i| *i < self.ends.len()) else {
-            return &[];
-        };
+        let Some(i) = self.index_after(self.discarded, revision) else { return &[] };
         let start = if i == 0 { 0 } else { self.ends[i - 1] };
         &self.changes[start..self.ends[i]]
     }
@@ -156,10 +181,28 @@ impl Kv {
         self.finish()
     }
 
+    /// Replaces all keys at `revision`.
+    pub(crate) fn restore(&mut self, keys: &[KeyValue], revision: Revision) {
+        assert!(revision > self.revision, "a restore goes from revision {} to {revision}", self.revision);
+        let mut versions: BTreeMap<Blob, Option<KeyValue>> = self.keys.keys().map(|key| (key.clone(), None)).collect();
+        versions.extend(keys.iter().map(|kv| (kv.key.clone(), Some(kv.clone()))));
+        for (key, kv) in versions {
+            self.keys.entry(key).or_default().push(Version { since: revision, kv });
+        }
+        self.attach_all();
+        self.jumps.push(self.revision, revision);
+        self.ends.push(self.changes.len());
+        self.revision = revision;
+    }
+
     /// Undoes all revisions above `to`, except those whose changes were discarded.
     pub(crate) fn rewind(&mut self, to: Revision) {
         while self.revision > to {
             self.ends.pop();
+            if let Some(before) = self.jumps.pop_if_to(self.revision) {
+                self.undo_restore(before);
+                continue;
+            }
             let start = self.ends.last().copied().unwrap_or(0);
             for change in self.changes.split_off(start).into_iter().rev() {
                 self.undo(&change);
@@ -183,8 +226,8 @@ impl Kv {
     /// Discards the changes of the revisions before `oldest`, and the versions that are not visible at `oldest` or
     /// later.
     pub fn discard_before(&mut self, oldest: Revision) {
-        let last = Revision(oldest.0 - 1).min(self.revision);
-        let Ok(count @ 1..) = usize::try_from(last.0 - self.discarded.0) else { return };
+        let last = self.jumps.at_or_before(Revision(oldest.0 - 1).min(self.revision));
+        let count @ 1.. = self.count_revisions(self.discarded, last) else { return };
         let start = self.ends[count - 1];
         self.changes.drain(..start);
         self.ends.drain(..count);
@@ -276,6 +319,25 @@ impl Kv {
         if before != after {
             self.detach(after, key);
             self.attach(before, key);
+        }
+    }
+
+    fn undo_restore(&mut self, before: Revision) {
+        self.keys.retain(|_, versions| {
+            versions.pop_if(|version| version.since > before);
+            !versions.is_empty()
+        });
+        self.attach_all();
+        self.revision = before;
+    }
+
+    /// Finds the keys of each lease anew.
+    fn attach_all(&mut self) {
+        self.attached.clear();
+        for kv in self.keys.values().filter_map(|versions| versions.last()?.kv.as_ref()) {
+            if let Some(lease) = kv.lease {
+                self.attached.entry(lease).or_default().insert(kv.key.clone());
+            }
         }
     }
 

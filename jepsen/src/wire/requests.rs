@@ -25,6 +25,7 @@ pub fn operation(path: &str, bytes: &Bytes) -> Option<Op> {
             Op::LeaseGrant { id: lease(request.id), ttl: Ttl(request.ttl) }
         }
         "/etcdserverpb.Lease/LeaseRevoke" => Op::LeaseRevoke(LeaseId(read::<pb::LeaseRevokeRequest>(bytes)?.id)),
+        super::restore::NAME => Op::Restore(super::restore::decode(bytes)?.into()),
         _ => return None,
     })
 }

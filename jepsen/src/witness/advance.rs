@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::Revision;
 
-use super::checkpoint::{Checkpoint, Retained};
+use super::checkpoint::{Checkpoint, NEVER, Retained};
 use super::compaction;
 use super::footprint::may_write;
 use super::real_time::RealTimeOrder;
@@ -52,6 +52,7 @@ impl Checkpoint {
                     self.compacted = self.compacted.max(Some((*at, id, completed)));
                 }
             }
+            self.compacted_max = self.compacted_max.max(operation.restored_at().unwrap_or(NEVER));
             if let (Status::Refused(_), false) = (&operation.status, is_explained) {
                 oldest_revision = oldest_revision.min(order.known_at(id));
             }

@@ -1,5 +1,5 @@
 //! Tracks which revisions may have been compacted at each time. The replay ignores compactions, because only real time
-//! orders them.
+//! orders them. It does check the compaction that a restore implies, because a restore has a revision.
 
 use quorate_core::Revision;
 
@@ -31,6 +31,7 @@ pub(super) fn bounds(history: &History, checkpoint: &Checkpoint) -> ByOperation<
                 if let (Op::Compact(at), Status::Pending | Status::Returned(_)) = (&operation.op, &operation.status) {
                     possible = possible.max(*at);
                 }
+                possible = possible.max(operation.restored_at().unwrap_or(NEVER));
             }
             Event::Complete(id) => {
                 let operation = history.get(id);

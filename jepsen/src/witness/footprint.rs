@@ -76,14 +76,14 @@ fn compares(txn: &TxnRequest, touch: &mut dyn FnMut(&KeyRange)) {
 
 /// Whether `op` can change a key.
 pub(super) fn may_write(op: &Op) -> bool {
-    let mut any = matches!(op, Op::LeaseRevoke(_));
+    let mut any = matches!(op, Op::LeaseRevoke(_) | Op::Restore(_));
     writes(op, &mut |_| any = true);
     any
 }
 
 /// The most revisions that `op` can cause: its own, and one for the expiry of each lease to which it attaches a key.
 pub(super) fn revisions_max(op: &Op) -> i64 {
-    let mut leased = 0;
+    let mut leased = if let Op::Restore(backup) = op { backup.leases.len() as i64 } else { 0 };
     puts(op, &mut |put| leased += i64::from(put.lease.is_some()));
     i64::from(may_write(op)) + leased
 }
@@ -99,7 +99,7 @@ pub(super) fn changed(response: &Response) -> Option<bool> {
         })
     }
     match response {
-        Response::Put(_) => Some(true),
+        Response::Put(_) | Response::Restore(_) => Some(true),
         Response::DeleteRange(delete) => Some(delete.deleted > 0),
         Response::Txn(txn) => Some(txn_changed(txn)),
         Response::LeaseRevoke(_) => None,
@@ -116,7 +116,8 @@ pub(super) fn fits(op: &Op, response: &Response) -> bool {
         | (Op::Range(_), Response::Range(_))
         | (Op::Compact(_), Response::Compact(_))
         | (Op::LeaseGrant { .. }, Response::LeaseGrant(..))
-        | (Op::LeaseRevoke(_), Response::LeaseRevoke(_)) => true,
+        | (Op::LeaseRevoke(_), Response::LeaseRevoke(_))
+        | (Op::Restore(_), Response::Restore(_)) => true,
         _ => false,
     }
 }

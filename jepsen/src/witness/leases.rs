@@ -1,7 +1,7 @@
 //! Checks leases, which have no revisions of their own. Each use of a lease must lie between a grant and the next
-//! revocation or expiry.
+//! revocation or expiry. A restore ends all leases, and grants those of its backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::error::Error;
 use quorate_core::{LeaseId, Revision};
@@ -38,6 +38,8 @@ pub(super) struct Leases {
     /// A grant of unknown outcome whose ID the store was to choose took effect after this position, if at all. Its
     /// lease may have any ID, and a client may have found it in a list.
     pending_unnamed_grant: Option<Revision>,
+    /// The revisions of all restores.
+    restores: BTreeSet<Revision>,
 }
 
 impl Leases {
@@ -45,11 +47,11 @@ impl Leases {
     pub(super) fn record(&mut self, operation: &Operation, known: Revision) {
         match (&operation.op, &operation.status) {
             (_, Status::Returned(Response::LeaseGrant(lease, revision))) => {
-                let record = self.by_id.entry(lease.id).or_default();
-                record.grants.push(*revision);
-                record.grants_max += 1;
-                let completed = operation.completed.map(|completed| completed.index);
-                record.first_granted = record.first_granted.min(completed).or(completed);
+                self.record_grant(lease.id, *revision, operation);
+            }
+            (Op::Restore(backup), Status::Returned(Response::Restore(revision))) => {
+                self.restores.insert(*revision);
+                backup.leases.iter().for_each(|lease| self.record_grant(lease.id, *revision, operation));
             }
             (Op::LeaseGrant { id: Some(lease), .. }, Status::Pending) => {
                 let record = self.by_id.entry(*lease).or_default();
@@ -67,6 +69,14 @@ impl Leases {
             }
             _ => {}
         }
+    }
+
+    fn record_grant(&mut self, lease: LeaseId, position: Revision, operation: &Operation) {
+        let record = self.by_id.entry(lease).or_default();
+        record.grants.push(position);
+        record.grants_max += 1;
+        let completed = operation.completed.map(|completed| completed.index);
+        record.first_granted = record.first_granted.min(completed).or(completed);
     }
 
     /// Sorts what [`Leases::record`] added: the questions below need it.
@@ -129,7 +139,8 @@ impl Leases {
     fn may_exist(&self, lease: LeaseId, revision: Revision, latest: Revision) -> bool {
         let record = self.by_id.get(&lease);
         let is_new = record.is_none_or(|record| record.grants_max == 0 && record.last_end(revision).is_none());
-        record.is_some_and(|record| record.may_exist(revision, latest))
+        let restored = self.restores.range(..=revision).next_back().copied();
+        record.is_some_and(|record| record.may_exist(revision, latest, restored))
             || (is_new && self.pending_unnamed_grant.is_some_and(|after| after <= latest))
     }
 
@@ -185,10 +196,11 @@ impl LeaseRecord {
         self.revokes.sort_unstable();
     }
 
-    /// Whether it can have been granted after its last end before `revision`, and not after `latest`.
-    fn may_exist(&self, revision: Revision, latest: Revision) -> bool {
+    /// Whether it can have been granted after its last end before `revision` and after the latest restore, and not after
+    /// `latest`.
+    fn may_exist(&self, revision: Revision, latest: Revision, restored: Option<Revision>) -> bool {
         let granted = self.grants[..self.grants.partition_point(|grant| *grant <= latest)].last();
-        granted.is_some_and(|grant| Some(*grant) >= self.last_end(revision))
+        granted.is_some_and(|grant| Some(*grant) >= self.last_end(revision).max(restored))
             || self.pending_grant.is_some_and(|after| after <= latest)
     }
 

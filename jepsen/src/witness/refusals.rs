@@ -52,6 +52,7 @@ pub(super) fn check(
     }
     let compactions = compaction::bounds(history, checkpoint);
     let made_after = earliest_events(history, witness);
+    let revisions = Vec::from_iter(witness.kv.revisions(witness.after..=witness.kv.revision()));
     let unseen_since = unseen_revisions_since(history, checkpoint, witness);
     let mut tentative = BTreeSet::new();
     for (id, operation) in checkpoint.unexplained(history) {
@@ -67,7 +68,7 @@ pub(super) fn check(
             Status::Refused(error) => {
                 let completed = operation.completed.map_or(u32::MAX, |completed| completed.index);
                 let made = made_after.partition_point(|event| *event < completed);
-                let newest = Revision(made as i64 + witness.after.0);
+                let (newest, next) = (revisions[made], revisions.get(made + 1));
                 // A serializable request may be refused by a member that lags.
                 let oldest = if is_serializable(&operation.op) { Revision(1) } else { order.known_at(id) };
                 let states = PossibleStates {
@@ -81,7 +82,12 @@ pub(super) fn check(
                 if states.may_refuse(&operation.op, error) {
                     continue;
                 }
-                let is_last = newest == witness.kv.revision();
+                // A restore hides the revisions before it that nobody has seen.
+                let may_hide = |pair: &[Revision]| pair[1] > oldest && pair[1].0 > pair[0].0 + 2;
+                if depends_on_keys(&operation.op, error) && revisions.windows(2).take(made + 1).any(may_hide) {
+                    continue;
+                }
+                let is_last = next.is_none();
                 if is_last
                     && unseen_since.is_some_and(|event| event < completed)
                     && depends_on_keys(&operation.op, error)
@@ -184,7 +190,7 @@ impl PossibleStates<'_> {
 
     fn any(&self, test: impl Fn(Revision) -> bool) -> bool {
         let (first, last) = (*self.revisions.start(), *self.revisions.end());
-        test(first) || (first.next().max(self.oldest_revision).0..=last.0).any(|now| test(Revision(now)))
+        test(first) || self.kv.revisions(first.next().max(self.oldest_revision)..=last).any(test)
     }
 
     fn may_refuse_txn(&self, txn: &TxnRequest, now: Revision, error: &Error) -> bool {

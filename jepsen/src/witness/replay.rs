@@ -54,6 +54,8 @@ pub(super) struct Replay<'h> {
     reads: Vec<(Revision, OpId)>,
     /// By revision; ascending.
     observations: Vec<(Revision, u32)>,
+    /// The revisions of the restores among `claims`.
+    restores: BTreeSet<Revision>,
     /// Pending operations that may write, in the order of invocation.
     pending: Vec<OpId>,
     /// What answers and observations say about unclaimed revisions.
@@ -82,6 +84,7 @@ impl<'h> Replay<'h> {
             claims: Vec::new(),
             reads: Vec::new(),
             observations: Vec::new(),
+            restores: BTreeSet::new(),
             pending: Vec::new(),
             constraints: BTreeMap::new(),
             witness: Witness::after(checkpoint.kv.clone()),
@@ -94,6 +97,7 @@ impl<'h> Replay<'h> {
         let mut revision_max = after.0 + checkpoint.kv.leases_with_keys().count() as i64;
         for (id, operation) in checkpoint.unexplained(history) {
             replay.leases.record(operation, order.known_at(id));
+            replay.restores.extend(operation.restored_at());
             match &operation.status {
                 Status::Returned(response) => {
                     let is_write = changed(response) == Some(true);
@@ -107,6 +111,7 @@ impl<'h> Replay<'h> {
                 revision_max += revisions_max(&operation.op);
             }
         }
+        revision_max += replay.restores.last().map_or(0, |last| last.0 - after.0);
         replay.leases.sort();
         replay.observations.extend(history.observations().iter().map(Observation::revision).zip(0..));
         replay.claims.sort_unstable();
@@ -114,7 +119,11 @@ impl<'h> Replay<'h> {
         replay.observations.sort_unstable();
         replay.check_claims(revision_max)?;
         if (replay.claims.len() as i64) < order.last.0 - after.0 {
-            let is_unclaimed = |revision| revision > after && replay.claimant(revision).is_none();
+            let is_unclaimed = |revision, seen_at| {
+                revision > after
+                    && replay.claimant(revision).is_none()
+                    && !replay.is_restored_between(revision, seen_at)
+            };
             replay.constraints = constraint::gather(history, is_unclaimed);
             replay.check_constraints()?;
         }
@@ -141,13 +150,31 @@ impl<'h> Replay<'h> {
             self.check_explained().map_err(|conflict| Failure::Violated(conflict.violation))?;
         }
         while self.witness.kv.revision() < self.order.last {
-            let revision = Revision(self.witness.kv.revision().0 + 1);
+            let revision = self.next_revision();
             self.spend(1)?;
             if let Err(conflict) = self.step(revision) {
                 self.backjump(revision, conflict)?;
             }
         }
         Ok(())
+    }
+
+    /// Returns the revision of the next restore if nobody has seen a revision before it, and otherwise the next number.
+    fn next_revision(&self) -> Revision {
+        fn first_from<T>(list: &[(Revision, T)], from: Revision) -> Option<Revision> {
+            list.get(list.partition_point(|(revision, _)| *revision < from)).map(|(revision, _)| *revision)
+        }
+        let next = self.witness.kv.revision().next();
+        let Some(&restore) = self.restores.range(next..).next() else { return next };
+        let seen =
+            [first_from(&self.claims, next), first_from(&self.reads, next), first_from(&self.observations, next)];
+        if seen.into_iter().flatten().any(|revision| revision < restore) { next } else { restore }
+    }
+
+    /// Whether a restore lies after `revision`, up to `seen_at`. The revisions of a restored key say nothing about this
+    /// history, because the backup may come from another store.
+    fn is_restored_between(&self, revision: Revision, seen_at: Revision) -> bool {
+        self.restores.range(..=seen_at).next_back().is_some_and(|restore| *restore > revision)
     }
 
     /// Returns to an earlier choice after the complete replay turned out to contradict a refusal.
@@ -206,6 +233,7 @@ impl<'h> Replay<'h> {
             let mut wrong = None;
             seen(&operation.op, response, &mut |kv, has_value| {
                 if let Some(by) = self.claimant(kv.mod_revision)
+                    && !self.is_restored_between(kv.mod_revision, response.revision())
                     && !Constraint::Put(kv.clone(), has_value).allows(&self.history.get(by).op)
                 {
                     wrong = Some((by, show_kv(kv)));
@@ -231,7 +259,7 @@ impl<'h> Replay<'h> {
 
     fn step(&mut self, revision: Revision) -> Result<(), Conflict> {
         // As long as every revision was claimed, the claim is at a known position: no need to search.
-        let dense = usize::try_from(revision.0 - self.witness.after.0 - 1).ok().and_then(|i| self.claims.get(i));
+        let dense = self.claims.get(self.witness.authors.len());
         let claimant =
             dense.filter(|claim| claim.0 == revision).map(|claim| claim.1).or_else(|| self.claimant(revision));
         match claimant {
@@ -326,11 +354,9 @@ impl<'h> Replay<'h> {
 
     /// Undoes everything from the revision of `choice` on.
     fn undo(&mut self, choice: &Choice) {
-        let before = choice.revision.0 - 1;
-        self.witness.kv.rewind(Revision(before));
-        let authors =
-            usize::try_from(before - self.witness.after.0).expect("only unexplained revisions are chosen for");
-        self.witness.authors.truncate(authors);
+        let before = Revision(choice.revision.0 - 1);
+        self.witness.kv.rewind(before);
+        self.witness.authors.truncate(self.witness.kv.count_revisions(self.witness.after, before));
         let author = choice.candidates[choice.tried - 1];
         if let Author::Op(id) = author {
             self.chosen.remove(&id);

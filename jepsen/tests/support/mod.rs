@@ -6,7 +6,7 @@ use quorate_core::error::Error;
 use quorate_core::request::*;
 use quorate_core::rng::Rng;
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
-use quorate_jepsen::history::{History, Observation, Op, OpId, Response};
+use quorate_jepsen::history::{Backup, History, Observation, Op, OpId, Response};
 use quorate_jepsen::model::{Change, Model};
 
 /// The kind of histories to generate.
@@ -23,6 +23,8 @@ pub struct Shape {
     pub unique_values: bool,
     pub leases: bool,
     pub compaction: bool,
+    /// Of 100 operations, how many restore an earlier state. The outcome of a restore is always known.
+    pub restore_percent: u64,
 }
 
 pub const BUSY: Shape = Shape {
@@ -34,6 +36,7 @@ pub const BUSY: Shape = Shape {
     unique_values: false,
     leases: true,
     compaction: true,
+    restore_percent: 0,
 };
 
 /// A client's pending operation.
@@ -50,12 +53,22 @@ pub struct World {
     shape: Shape,
     now: u64,
     values: u64,
+    /// The state that the next restore brings back.
+    backup: Backup,
 }
 
 /// A correct history, with the model that made it.
 pub fn history(seed: u64, shape: Shape) -> World {
     let model = Model::new(Ttl(2));
-    let mut world = World { rng: Rng::new(seed), model, history: History::new(), shape, now: 0, values: 0 };
+    let mut world = World {
+        rng: Rng::new(seed),
+        model,
+        history: History::new(),
+        shape,
+        now: 0,
+        values: 0,
+        backup: Backup::default(),
+    };
     let mut clients: Vec<Pending> = (0..shape.clients).map(|_| Pending::Idle).collect();
     // Operations that their clients gave up, but that will take effect.
     let mut late: Vec<OpId> = Vec::new();
@@ -66,6 +79,14 @@ pub fn history(seed: u64, shape: Shape) -> World {
             Pending::Idle => {
                 let op = world.any_op();
                 Pending::Invoked(world.history.invoke(client as u64, world.now, op))
+            }
+            Pending::Invoked(id) if matches!(world.history.get(id).op, Op::Restore(_)) => {
+                let answer = world.execute(id);
+                Pending::Executed(id, answer)
+            }
+            Pending::Executed(id, Ok(response @ Response::Restore(_))) => {
+                world.history.complete(id, world.now, response);
+                Pending::Idle
             }
             Pending::Invoked(id) if world.percent(shape.unknown_percent) => {
                 world.history.unknown(id);
@@ -100,6 +121,17 @@ pub fn history(seed: u64, shape: Shape) -> World {
             if let Some(lease) = world.pick(&leases) {
                 world.apply(&Command::LeaseExpire(vec![lease])).unwrap();
             }
+        }
+    }
+    for client in clients {
+        match client {
+            Pending::Invoked(id) if matches!(world.history.get(id).op, Op::Restore(_)) => {
+                world.history.fail(id, world.now);
+            }
+            Pending::Executed(id, Ok(response @ Response::Restore(_))) => {
+                world.history.complete(id, world.now, response)
+            }
+            _ => {}
         }
     }
     world
@@ -159,11 +191,26 @@ impl World {
                 Command::LeaseGrant(Lease { id, ttl })
             }
             Op::LeaseRevoke(id) => Command::LeaseRevoke(id),
+            Op::Restore(backup) => {
+                let jump = if self.percent(50) { 2 } else { 1 << 40 };
+                self.model.restore(&backup, Revision(self.model.revision().0 + jump));
+                return Ok(Response::Restore(self.model.revision()));
+            }
         };
         self.apply(&command).map(|outcome| Response::of(outcome).unwrap())
     }
 
+    /// Returns the keys and leases of the model.
+    pub fn state(&self) -> Backup {
+        let keys = self.model.range(&RangeRequest::new(KeyRange::From(Blob::copy(&[0])))).unwrap().kvs;
+        Backup { keys, leases: self.model.leases().iter().map(|(&id, &ttl)| Lease { id, ttl }).collect() }
+    }
+
     pub fn any_op(&mut self) -> Op {
+        if self.shape.restore_percent > 0 && self.percent(self.shape.restore_percent) {
+            let state = self.state();
+            return Op::Restore(std::mem::replace(&mut self.backup, state).into());
+        }
         match self.below(20) {
             0..6 => Op::Put(self.put()),
             6..9 => Op::DeleteRange(DeleteRangeRequest { range: self.range(), prev_kv: self.percent(50) }),

@@ -28,7 +28,7 @@ pub(crate) fn check(op: &Op, refusal: Option<&Error>) -> Verdict {
         Op::DeleteRange(delete) => of_keys(&delete.range, &mut defects),
         Op::Txn(txn) => of_txn(txn, TXN_OPS_MAX, &mut defects),
         Op::LeaseGrant { ttl, .. } if ttl.0 > LEASE_TTL_MAX => defects.push(Error::LeaseTtlTooLarge),
-        Op::Compact(_) | Op::LeaseGrant { .. } | Op::LeaseRevoke(_) => {}
+        Op::Compact(_) | Op::LeaseGrant { .. } | Op::LeaseRevoke(_) | Op::Restore(_) => {}
     }
     let value_bytes = match op {
         Op::Put(put) => put.value.len(),

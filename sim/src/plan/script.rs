@@ -393,6 +393,7 @@ pub(crate) fn describe(rpc: Rpc, bytes: &Bytes) -> String {
         Op::LeaseGrant { id: None, ttl } => format!("lease grant {ttl}"),
         Op::LeaseGrant { id: Some(id), ttl } => format!("lease grant {ttl} as {}", id.0),
         Op::LeaseRevoke(id) => format!("lease revoke {}", id.0),
+        Op::Restore(_) => "restore".into(),
     }
 }
 

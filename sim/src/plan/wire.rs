@@ -23,6 +23,7 @@ pub(crate) fn encode(op: &Op) -> (Rpc, Bytes) {
         Op::Compact(_) => Rpc::Compact,
         Op::LeaseGrant { .. } => Rpc::LeaseGrant,
         Op::LeaseRevoke(_) => Rpc::LeaseRevoke,
+        Op::Restore(_) => unreachable!("a restore takes several calls"),
     };
     (rpc, wire::encode(op))
 }

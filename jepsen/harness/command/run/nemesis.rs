@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::run::client::Client;
 use crate::run::cluster::Cluster;
 use crate::run::network::{Link, Links};
-use crate::run::{name_of, rot};
+use crate::run::{name_of, restore, rot};
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -73,6 +73,9 @@ pub(crate) enum Fault {
     Wipe,
     /// Upgrade all members, roll all of them back, and upgrade some again. Needs --upgrade-from
     Upgrade,
+    /// Restore an earlier state into the running cluster, and kill one member or all of them with SIGKILL meanwhile. etcd does
+    /// not support this. Needs gRPC, and is used only if named
+    Restore,
 }
 
 /// A fault, or a step of a migration from etcd, that has ended.
@@ -103,7 +106,7 @@ impl Fault {
 
     /// Returns whether a run without `--nemesis` includes the fault. An overloaded machine can miss the bound for failovers.
     pub(crate) fn is_default(self) -> bool {
-        !self.measures_failover()
+        !self.measures_failover() && self != Self::Restore
     }
 
     /// Returns whether the fault measures how soon the remaining members accept a write.
@@ -338,6 +341,7 @@ impl Fault {
                 Ok(format!("certificates renewed, m{victim} restarted"))
             }
             Self::Upgrade => cluster.versions().context("no --upgrade-from")?.upgrade_and_roll_back(cluster, rng).await,
+            Self::Restore => restore::inflict(cluster, operator, victim, a_while).await,
             Self::Rot => rot(cluster, victim, rng).await,
             Self::KillProxy => Ok(format!("{} killed", cluster.restart_proxy(rng)?)),
         }

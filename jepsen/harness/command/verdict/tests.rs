@@ -63,7 +63,7 @@ impl Script {
     }
 
     /// The same, and how many reads and watchers were too old.
-    fn judge_keeping(self, revisions_kept: i64) -> (String, u64) {
+    fn judge_keeping(self, revisions_kept: usize) -> (String, u64) {
         let mut verdict = Verdict { revisions_kept, ..Verdict::default() };
         for (event, number) in self.entries.into_iter().zip(1..) {
             let anomaly = verdict.add(&Entry { at: number as u64 * 1000, event }).expect("a well-formed entry");
@@ -204,4 +204,27 @@ fn a_watcher_that_begins_at_a_discarded_revision_is_counted_and_no_anomaly() {
             assert_eq!(script.judge_keeping(10), (String::new(), too_old), "from {from}, created at {created}");
         }
     }
+}
+
+#[test]
+fn a_watcher_must_not_pass_a_restore() {
+    let judge = |response: pb::WatchResponse| {
+        let mut script = Script::default();
+        script.put("old", 2);
+        let restore = Op::Restore(quorate_jepsen::history::Backup::default().into());
+        script.call(
+            &restore,
+            quorate_api::quorate::restore::v1::RestoreResponse { revision: 1 << 40, ..Default::default() },
+        );
+        script.check();
+        let create = pb::WatchCreateRequest { key: "a".into(), start_revision: 3, ..Default::default() };
+        script.entries.push(Event::Watch { watcher: 0, request: create.encode_to_vec().into() });
+        for response in [pb::WatchResponse { header: header(1 << 40), created: true, ..Default::default() }, response] {
+            script.entries.push(Event::Notify { watcher: 0, response: response.encode_to_vec().into() });
+        }
+        script.judge()
+    };
+    assert_eq!(judge(pb::WatchResponse { canceled: true, compact_revision: 1 << 40, ..Default::default() }), "");
+    let progress = pb::WatchResponse { header: header(1 << 40), ..Default::default() };
+    assert!(judge(progress).contains("not canceled by the restore"));
 }

@@ -25,8 +25,11 @@ pub(super) enum Constraint {
     ChangeOrder(Vec<Blob>),
 }
 
-/// The constraints on all revisions that `is_wanted` names.
-pub(super) fn gather(history: &History, is_wanted: impl Fn(Revision) -> bool) -> BTreeMap<Revision, Vec<Constraint>> {
+/// The constraints on all revisions that `is_wanted` names. It also gets the revision of the state that shows a constraint.
+pub(super) fn gather(
+    history: &History,
+    is_wanted: impl Fn(Revision, Revision) -> bool,
+) -> BTreeMap<Revision, Vec<Constraint>> {
     let mut found: BTreeMap<Revision, Vec<Constraint>> = BTreeMap::new();
     let mut add = |revision: Revision, constraint: Constraint| {
         let list = found.entry(revision).or_default();
@@ -34,32 +37,32 @@ pub(super) fn gather(history: &History, is_wanted: impl Fn(Revision) -> bool) ->
             list.push(constraint);
         }
     };
-    let mut see = |kv: &KeyValue, has_value: bool| {
-        if is_wanted(kv.mod_revision) {
+    let mut see = |kv: &KeyValue, has_value: bool, at: Revision| {
+        if is_wanted(kv.mod_revision, at) {
             add(kv.mod_revision, Constraint::Put(kv.clone(), has_value));
-        } else if is_wanted(kv.create_revision) {
+        } else if is_wanted(kv.create_revision, at) {
             add(kv.create_revision, Constraint::Create(kv.key.clone()));
         }
     };
     for (_, operation) in history.operations() {
         if let Some(response) = operation.response() {
-            seen(&operation.op, response, &mut see);
+            seen(&operation.op, response, &mut |kv, has_value| see(kv, has_value, response.revision()));
         }
     }
     for observation in history.observations() {
         if let Observation::Put(kv) = observation {
-            see(kv, true);
+            see(kv, true, kv.mod_revision);
         }
     }
     for observation in history.observations() {
         match observation {
-            Observation::Delete { key, revision } if is_wanted(*revision) => {
+            Observation::Delete { key, revision } if is_wanted(*revision, *revision) => {
                 add(*revision, Constraint::Delete(key.clone()));
             }
-            Observation::ChangeCount { revision, changes } if is_wanted(*revision) => {
+            Observation::ChangeCount { revision, changes } if is_wanted(*revision, *revision) => {
                 add(*revision, Constraint::ChangeCount(*changes));
             }
-            Observation::ChangeOrder { revision, keys } if is_wanted(*revision) => {
+            Observation::ChangeOrder { revision, keys } if is_wanted(*revision, *revision) => {
                 add(*revision, Constraint::ChangeOrder(keys.clone()));
             }
             _ => {}

@@ -19,13 +19,13 @@ pub(super) fn execute(kv: &mut Kv, op: &Op) -> bool {
         Op::DeleteRange(delete) => {
             kv.delete_range(delete);
         }
-        Op::Txn(txn) if kv.check_txn(txn, before, UNCOMPACTED, &any_lease).is_ok() => {
+        Op::Txn(txn) if kv.check_txn(txn, before, compacted(kv, before), &any_lease).is_ok() => {
             kv.txn(txn);
         }
         Op::LeaseRevoke(lease) => {
             kv.delete_attached(*lease);
         }
-        Op::Put(_) | Op::Txn(_) | Op::Range(_) | Op::Compact(_) | Op::LeaseGrant { .. } => {}
+        Op::Put(_) | Op::Txn(_) | Op::Range(_) | Op::Compact(_) | Op::LeaseGrant { .. } | Op::Restore(_) => {}
     }
     kv.revision() > before
 }
@@ -36,7 +36,7 @@ pub(super) fn check_write(history: &History, kv: &mut Kv, id: OpId) -> Result<()
     let before = kv.revision();
     let possible = match &operation.op {
         Op::Put(put) => kv.check_put(put, before),
-        Op::Txn(txn) => kv.check_txn(txn, before, UNCOMPACTED, &any_lease),
+        Op::Txn(txn) => kv.check_txn(txn, before, compacted(kv, before), &any_lease),
         _ => Ok(()),
     };
     if let Err(error) = possible {
@@ -54,6 +54,14 @@ pub(super) fn check_write(history: &History, kv: &mut Kv, id: OpId) -> Result<()
         (Op::Txn(txn), Some(Response::Txn(given))) => {
             let expected = kv.txn(txn);
             (!same(&expected, given)).then_some(Response::Txn(expected))
+        }
+        (Op::Restore(backup), Some(&Response::Restore(revision))) => {
+            if revision <= before.next() {
+                let what = format!("it skips no revision, so a watcher that has seen revision {before} would miss it");
+                return Err(conflict(history, id, &what));
+            }
+            kv.restore(&backup.keys, revision);
+            None
         }
         _ => None,
     };
@@ -74,7 +82,7 @@ pub(super) fn check_read(
     let refused = |error| conflict(history, id, &format!("at revision {now} it had to be refused: {error}"));
     let expected = match (&operation.op, operation.response()) {
         (Op::Range(range), Some(Response::Range(given))) => {
-            kv.check_range(range, now, UNCOMPACTED).map_err(refused)?;
+            kv.check_range(range, now, compacted(kv, now)).map_err(refused)?;
             let expected = kv.range(range, now);
             (expected != *given).then_some(Response::Range(expected))
         }
@@ -83,12 +91,15 @@ pub(super) fn check_read(
             (expected != *given).then_some(Response::DeleteRange(expected))
         }
         (Op::Txn(txn), Some(Response::Txn(given))) => {
-            kv.check_txn(txn, now, UNCOMPACTED, &any_lease).map_err(refused)?;
+            kv.check_txn(txn, now, compacted(kv, now), &any_lease).map_err(refused)?;
             let expected = if is_serializable(&operation.op) { kv.read(txn, now) } else { kv.txn(txn) };
             (!same(&expected, given)).then_some(Response::Txn(expected))
         }
         (Op::Compact(at), _) if *at > now => {
             return Err(refused(quorate_core::error::Error::FutureRevision));
+        }
+        (Op::Compact(at), _) if kv.restored_by(now).is_some_and(|restored| *at <= restored) => {
+            return Err(refused(quorate_core::error::Error::Compacted { oldest: compacted(kv, now) }));
         }
         (Op::LeaseGrant { id: asked, ttl }, Some(Response::LeaseGrant(lease, _))) => {
             if asked.is_some_and(|asked| asked != lease.id) || lease.ttl < *ttl {
@@ -144,8 +155,10 @@ pub(super) fn check_observation(
     Err(Conflict { violation: Violation::new(history, Rule::Observation, &author, &what), keys })
 }
 
-/// The replay does not compact: see `compaction.rs`.
-const UNCOMPACTED: Revision = Revision(-1);
+/// Returns the revision that restores have compacted by revision `now`. `compaction.rs` checks all other compactions.
+fn compacted(kv: &Kv, now: Revision) -> Revision {
+    kv.restored_by(now).unwrap_or(Revision(-1))
+}
 
 fn any_lease(_: LeaseId) -> bool {
     true
