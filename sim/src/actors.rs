@@ -19,6 +19,7 @@ use self::lock_clients::LockClients;
 use self::operators::Operators;
 use self::proxy::Proxy;
 use self::quiet_clients::QuietClients;
+use self::restorer::Restorer;
 use self::service_clients::ServiceClients;
 use self::v2_clients::V2Clients;
 use self::watch_clients::WatchClients;
@@ -41,6 +42,7 @@ mod operators;
 pub(crate) mod provisioning;
 pub(crate) mod proxy;
 pub(crate) mod quiet_clients;
+pub(crate) mod restorer;
 mod script;
 mod service_clients;
 pub(crate) mod v2_clients;
@@ -163,6 +165,7 @@ actors! {
     v2_clients: V2Clients,
     failover_clients: FailoverClients,
     quiet_clients: Option<QuietClients>,
+    restorer: Option<Restorer>,
 }
 
 impl Actors {
@@ -188,6 +191,7 @@ impl Actors {
             v2_clients: V2Clients::default(),
             failover_clients: FailoverClients::default(),
             quiet_clients: None,
+            restorer: None,
         }
     }
 

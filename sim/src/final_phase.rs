@@ -220,7 +220,8 @@ impl FinalPhase {
                     && !env.is_embedded
                     && env.setup.duration < BRIEF_DURATION_MAX
                     && env.workload_requests < BRIEF_OPERATIONS_MAX;
-                let stragglers = nemesis.stragglers.take(env);
+                // A cluster that still awaits its restore serves no probes.
+                let stragglers = nemesis.stragglers.take(env).filter(|_| !oracles.awaits_restore());
                 heal_all(env, now);
                 if let Some((stragglers, left)) = stragglers {
                     env.situations.note(Situation::Straggler);
@@ -228,7 +229,7 @@ impl FinalPhase {
                     self.probe.deadline = oracles.deadline(env, now + LOAD_TIME_MAX);
                     self.phase = Phase::MajorityHealed { step: 0 };
                     stragglers.into_iter().for_each(|(member, impairment)| impair(env, now, member, impairment));
-                } else if may_be_quiet(env) {
+                } else if may_be_quiet(env) && !oracles.awaits_restore() {
                     self.probe.targets = env.members();
                     self.probe.deadline = oracles.deadline(env, now);
                     self.phase = Phase::Quiet;
@@ -257,7 +258,10 @@ impl FinalPhase {
                 let planned = env.setup.clients as u64 * (env.setup.duration / env.setup.think.max(MILLI));
                 let enough = if self.is_brief { 0 } else { planned * OPERATIONS_PERCENT_MIN / 100 };
                 let is_enough = env.setup.script.is_none() && env.workload_requests >= enough;
-                if (now >= until || is_enough) && self.rolling_restart.step(env, now) {
+                if oracles.check_restored_in_time(env, self.began, now)?
+                    && (now >= until || is_enough)
+                    && self.rolling_restart.step(env, now)
+                {
                     self.phase = if self.outage.begin(nemesis.stragglers.outage.clone(), now) {
                         Phase::Outage { is_quiet: true }
                     } else {
@@ -277,6 +281,7 @@ impl FinalPhase {
                 if actors.lock_clients.all_contenders_served(env, oracles, now)?
                     && actors.quiet_clients.as_mut().map_or(Ok(true), |it| it.are_served(env, oracles, now))?
                     && actors.are_idle()
+                    && oracles.check_stage_ended(env, self.began, now)?
                     && !self.probe.is_probing()
                     && !has_lingering_calls(env, now)
                     && !has_lingering_frames(env, now)

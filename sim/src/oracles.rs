@@ -52,6 +52,7 @@ pub(crate) mod replication;
 mod requests;
 pub(crate) mod rest;
 pub(crate) mod restart;
+mod restore;
 pub(crate) mod rules;
 pub(crate) mod sequence;
 pub(crate) mod space;

@@ -33,6 +33,7 @@ use crate::plan::swarm::small_disks::space_stream;
 
 pub(crate) mod embedding;
 mod history_check;
+mod lost_cluster;
 #[cfg(madsim)]
 pub(crate) mod nodes;
 mod schedule;
@@ -134,7 +135,7 @@ impl World {
 
     /// Handles events until the run is over, without madsim. Pass the verdict to [`World::conclude`].
     pub(crate) fn run(&mut self) -> Verdict {
-        self.begin();
+        self.begin()?;
         while !self.is_over() {
             self.handle_next()?;
         }
@@ -142,7 +143,7 @@ impl World {
     }
 
     /// Starts the parts that only a whole run has, and an embedded cluster does not.
-    fn begin(&mut self) {
+    fn begin(&mut self) -> Verdict {
         self.actors.proxy = Proxy::start(&mut self.env, self.actors.grpc_calls.link());
         self.actors.v2_clients = V2Clients::start(&mut self.env);
         self.actors.failover_clients.start(&mut self.env);
@@ -151,6 +152,7 @@ impl World {
         if !self.env.is_embedded {
             self.env.events.push(self.now(), queue::TICKS, Event::Tick);
         }
+        self.start_restorer()
     }
 
     fn is_over(&self) -> bool {

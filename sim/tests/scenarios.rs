@@ -53,6 +53,7 @@ fn a_skipped_fault_is_logged_and_reported() {
 fn each_committed_scenario_passes_and_fails_with_the_mutant_of_its_bug() {
     let bugs = [
         ("former-cluster", "R46"),
+        ("interrupted-restore", "N01"),
         ("lost-quorum", "R150"),
         ("regranted-lease", "K23"),
         ("renewal-before-commit", "K28"),

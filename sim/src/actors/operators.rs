@@ -64,7 +64,10 @@ impl Actor for Operators {
         }
         let login = operator.credentials.login().filter(|_| env.setup.policies.auth);
         let token = if login.is_some() { None } else { operator.credentials.next_token() };
-        let task = login.or_else(|| self.corrupt_alarms.step(now));
+        let task = login.or_else(|| {
+            // This alarm could outlast the faults, and block the restore for which the final phase waits.
+            if oracles.awaits_restore() { None } else { self.corrupt_alarms.step(now) }
+        });
         let task = task.map_or_else(|| operator.step(newest, members), Task::Background);
         let request = oracles.invoke_task(now, link, task);
         let timeout = self.operators[number].request_timeout();

@@ -153,8 +153,9 @@ impl Env {
         let (flags, seed) = (archive.settings.flags(member), archive.rng.next_u64());
         let mut config = archive.settings.config;
         config.retention = flags.retention;
+        let archiver = Archiver::new(id, vec![cluster], config, flags.recipients.clone(), backlog.clone(), seed);
         machine.archiver = Some(Box::new(ArchiverThread {
-            archiver: Archiver::new(id, vec![cluster], config, flags.recipients.clone(), backlog.clone(), seed),
+            archiver: if self.setup.awaits_restore { archiver.awaiting_restore() } else { archiver },
             flags,
             backlog: backlog.clone(),
             epoch,

@@ -77,6 +77,7 @@ situations! {
     ThinUplink "a frame waits for a thin uplink",
     UnrepeatedWrite "a failover client's write has an unknown outcome",
     QuietClients "an idle cluster serves quiet clients",
+    Restore "a restore replaces the data",
     PrefixRefusal "a prefix quota refuses a write",
 
     // The effects of faults. `nemesis/effects.rs` assigns them to the kinds of fault.

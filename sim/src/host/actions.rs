@@ -218,8 +218,9 @@ impl Host<'_> {
                     applied.revision,
                     changes.drain(..through).collect(),
                 )?;
-                for change in &applied.leases {
-                    self.oracles.leases.check_change(change, now)?;
+                self.oracles.leases.check_applied(&applied, now)?;
+                if applied.is_restored {
+                    self.nemesis.transitions.observe_restore_step(self.env, now, member, true);
                 }
             }
             replica::io::Input::Restored { index, hash, .. } => {

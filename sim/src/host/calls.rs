@@ -41,6 +41,9 @@ impl Host<'_> {
             reads.observe_call(now, member, call);
         }
         self.env.trace.event(now, Kind::Call, member, call.call, &bytes, || format!("{call:?} {rpc:?}"));
+        if matches!(rpc, Rpc::BeginRestore | Rpc::StageRestore | Rpc::CommitRestore) {
+            self.nemesis.transitions.observe_restore_step(self.env, now, member, rpc == Rpc::CommitRestore);
+        }
         match &mut self.env.machines[member].process {
             None => self.env.send_answer(now, call, Err(CallError::Refused)),
             Some(process) => {
@@ -141,8 +144,9 @@ impl Host<'_> {
         token: Option<Token>,
         requests: Vec<pb::WatchRequest>,
     ) -> Verdict {
-        // Learners, and members that are starting or stopping, do not serve watches.
-        let serves = |process: &&mut Process| !process.is_learner() && process.accepts_streams();
+        // Learners, and members that are starting, stopping or awaiting a restore, do not serve watches.
+        let serves =
+            |process: &&mut Process| !process.is_learner() && process.accepts_streams() && !process.awaits_restore();
         let Some(process) = self.env.machines[member].process.as_mut().filter(serves) else {
             self.env.break_stream(now, subscription);
             return Ok(());

@@ -99,7 +99,11 @@ impl Host<'_> {
         let is_due = rng.chance((Instant(0) + CHECK_INTERVAL).0, disks.backup_pause * setup.machines() as u64);
         let machine = &mut self.env.machines[member];
         let Some(process) = machine.process.as_mut().filter(|_| is_due) else { return Ok(()) };
-        if !process.accepts_streams() || process.is_learner() || process.replica().is_diverged() {
+        if !process.accepts_streams()
+            || process.is_learner()
+            || process.replica().is_diverged()
+            || process.awaits_restore()
+        {
             return Ok(());
         }
         let read_time = pick(&mut rng, &[(1, 0), (1, 500), (2, 3_000), (2, 10_000)]) * MILLI;

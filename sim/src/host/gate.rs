@@ -68,7 +68,8 @@ impl Host<'_> {
             _ => false,
         };
         let is_drawn = stream(self.env.setup.seed, Stream::Process, 1_000).chance(1, 2);
-        is_linearizable && is_drawn && !self.env.is_healed && !self.env.is_embedded
+        // Only the gate keeps clients from a new cluster until its log shows that it awaits a restore.
+        is_linearizable && is_drawn && !self.env.is_healed && !self.env.is_embedded && !self.oracles.awaits_restore()
     }
 
     /// Tells the member that the client of `call` has timed out. Half of the clients vanish without that notice.

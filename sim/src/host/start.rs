@@ -89,7 +89,12 @@ impl Host<'_> {
             let machine = &self.env.machines[member];
             match Process::start_with(
                 &start,
-                Flags { memory: machine.memory, leader_priority: machine.priority, ..Flags::default() },
+                Flags {
+                    memory: machine.memory,
+                    leader_priority: machine.priority,
+                    awaits_restore: self.env.setup.awaits_restore,
+                    ..Flags::default()
+                },
                 (&machine.disk, &machine.backends),
                 &mut rng.clone(),
                 machine.following.as_ref(),

@@ -50,6 +50,11 @@ const CLUSTERS: &[(&str, Body, &str)] = &[
         Body::Planned { setup_seed: swarm::archive::nth_seed, choices: identity },
         "Each state that an archive advertises restores correctly, under faults of the storage and the members.",
     ),
+    (
+        "restore",
+        Body::Planned { setup_seed: swarm::restores::nth_seed, choices: identity },
+        "A backup replaces the data of a running cluster atomically, or founds a cluster that replaces a lost one.",
+    ),
 ];
 
 /// The tests that take too long to be side runs.

@@ -61,7 +61,9 @@ pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
         | Fault::Memory { .. }
         | Fault::Uplink { .. }
         | Fault::Prioritize { .. }
-        | Fault::Outage { .. } => {}
+        | Fault::Outage { .. }
+        | Fault::Backup { .. }
+        | Fault::Restore { .. } => {}
     }
 }
 

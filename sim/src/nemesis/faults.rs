@@ -82,6 +82,8 @@ fn disturbed_by(fault: Fault) -> Option<Disturbed> {
         | Fault::HugeEntries { .. }
         | Fault::SlowCompaction { .. }
         | Fault::Bloat { .. }
+        | Fault::Backup { .. }
+        | Fault::Restore { .. }
         | Fault::Prioritize { .. } => None,
     }
 }
@@ -189,6 +191,9 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
         Fault::LoseObject { position } => return lose_object(env, oracles, position),
         // The proxy is a client, so `World` passes its faults on.
         Fault::RestartProxy { .. } | Fault::BreakProxy { .. } => {}
+        Fault::Backup { member } => return oracles.may_save_backup(env, member),
+        // `World` passes it on to the operator, who needs an earlier backup or a new one.
+        Fault::Restore { .. } => return oracles.has_backup || oracles.backup_source(env).is_some(),
         Fault::HugeEntries { span } => env.huge_entries_until = now + span,
         Fault::SlowCompaction { span } => env.compactions_wait_until = now + span,
         Fault::Bloat { member, room } => env.machines[member].backends.bloat(room),

@@ -1,5 +1,5 @@
-//! Injects faults into members that have just joined the cluster, changed their configuration, stored a snapshot chunk
-//! or begun a [remedy](super::remedies). These moments are short, so faults at random times rarely hit them.
+//! Injects faults into members that have just joined the cluster, changed their configuration, stored a snapshot chunk,
+//! taken a step of a restore or begun a [remedy](super::remedies). These moments are short, so faults at random times rarely hit them.
 
 use quorate_core::LogIndex;
 use quorate_core::entry::RecoveryState;
@@ -93,6 +93,12 @@ impl Transitions {
     pub(crate) fn observe_chunk(&mut self, env: &mut Env, now: Nanos, member: usize) {
         let victim = env.leader().filter(|_| now < self.until && self.rng.chance(1, 3)).unwrap_or(member);
         self.may_disrupt(env, now, victim, 20);
+    }
+
+    /// A member has received or applied a step of a restore. This may hit it, or the leader.
+    pub(crate) fn observe_restore_step(&mut self, env: &mut Env, now: Nanos, member: usize, is_commit: bool) {
+        let victim = env.leader().filter(|_| now < self.until && self.rng.chance(1, 2)).unwrap_or(member);
+        self.may_disrupt(env, now, victim, if is_commit { 3 } else { 20 });
     }
 
     /// With probability 1/`one_in`, kills or partitions the member immediately or within the time of a sync.

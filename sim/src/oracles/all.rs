@@ -56,6 +56,8 @@ pub(crate) struct Oracles {
     pub(crate) disk_space: DiskSpace,
     pub(crate) divergence: Divergence,
     pub(crate) failover: Failover,
+    /// Whether the operator has a backup to restore.
+    pub(crate) has_backup: bool,
     pub(crate) history: ClientHistory,
     pub(crate) leadership: Leadership,
     pub(crate) leases: Leases,
@@ -82,9 +84,10 @@ pub(crate) struct Oracles {
 impl Oracles {
     pub(crate) fn new(setup: &Setup) -> Self {
         let (knobs, policies) = (&setup.knobs, setup.policies);
+        let uses_reference = policies.uses_reference || setup.has_restores();
         Self {
             archive: None,
-            audit: Audit::new(policies.uses_reference, policies.quota_bytes, policies.session_ttl),
+            audit: Audit::new(uses_reference, policies.quota_bytes, policies.session_ttl),
             catch_ups: CatchUps::new(setup.machines()),
             checked: CheckedPrefix::default(),
             consensus: Consensus::default(),
@@ -94,6 +97,7 @@ impl Oracles {
             disk_space: DiskSpace::default(),
             divergence: Divergence::default(),
             failover: Failover::default(),
+            has_backup: false,
             history: ClientHistory::new(),
             leadership: Leadership::new(knobs.election, knobs.heartbeat),
             leases: Leases::new(knobs.election),
@@ -101,8 +105,10 @@ impl Oracles {
             locks: Locks::default(),
             membership: Membership::new(setup.churn).with_initial_cluster((0..setup.members).map(initial_member)),
             reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
-            reference: policies.uses_reference.then(|| {
-                Reference::new(policies.auto_compaction, policies.auth).measuring_prefixes(policies.prefix_quotas)
+            reference: uses_reference.then(|| {
+                Reference::new(policies.auto_compaction, policies.auth)
+                    .measuring_prefixes(policies.prefix_quotas)
+                    .replacing_lost_cluster(setup.awaits_restore)
             }),
             replication: Replication::new(knobs.heartbeat),
             repeated_snapshots: RepeatedSnapshots::default(),

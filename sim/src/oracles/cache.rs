@@ -99,7 +99,10 @@ fn compare_changes(
             ));
         }
     }
-    for revision in (from.0..=through.0).map(Revision) {
+    if let Some(restored) = kv.restored_by(through).filter(|restored| *restored >= from) {
+        return Err(format!("it has missed the restore at {restored}"));
+    }
+    for revision in kv.revisions(from..=through) {
         let missed = kv.changes(revision).iter().map(quorate_jepsen::model::Change::key);
         let missed = missed.into_iter().find(|key| prefix.contains(key) && !changed.contains_key(key));
         if let Some(key) = missed {

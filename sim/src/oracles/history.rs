@@ -1,15 +1,18 @@
 //! `history`: the operations of all clients and the changes of all revisions, recorded for the check of strict
 //! serializability in `incremental_check.rs`.
 
+use std::collections::VecDeque;
+
 use quorate_api::mvccpb;
 use quorate_core::Revision;
 use quorate_core::error::Error;
 use quorate_core::request::KeyValue;
 use quorate_core::store::RevisionEvents;
-use quorate_jepsen::history::{History, Observation, Op, OpId};
+use quorate_jepsen::history::{History, Observation, Op, OpId, Response};
 use quorate_member::applier;
 
 use super::lock::Locks;
+use super::reference::restores::Restored;
 use super::{Oracle, Verdict, Violation, validation};
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;
@@ -31,6 +34,8 @@ pub(crate) struct ClientHistory {
     pub(crate) compacted_revision: Revision,
     /// The history contains every change up to this revision.
     pub(crate) recorded_revision: Revision,
+    /// The restores after `recorded_revision`.
+    restores: VecDeque<Restored>,
 }
 
 impl ClientHistory {
@@ -40,6 +45,7 @@ impl ClientHistory {
             newest_revision: Revision(1),
             compacted_revision: Revision(-1),
             recorded_revision: Revision(1),
+            restores: VecDeque::new(),
         }
     }
 
@@ -66,7 +72,9 @@ impl ClientHistory {
                 env.totals.corrupt_refusals += 1;
                 self.recorded.fail(id, now);
             }
-            Some(Err(CallError::Status(status))) if status == Error::FeatureLevelTooLow.into() => {
+            Some(Err(CallError::Status(status)))
+                if status == Error::FeatureLevelTooLow.into() || status == Error::AwaitsRestore.into() =>
+            {
                 self.recorded.fail(id, now)
             }
             Some(Err(CallError::Status(status))) if wire::is_prefix_refusal(&status) => {
@@ -83,6 +91,16 @@ impl ClientHistory {
             Some(Err(CallError::Broken)) | None => self.record_unknown(env, id),
         }
         Ok(false)
+    }
+
+    /// Records a restore that has just been committed as an operation of `client`.
+    pub(super) fn record_restore(&mut self, now: Nanos, client: u64, restored: Restored) {
+        // Without this, the checker could not tell where the revisions before the restore end.
+        self.recorded.observe(now, Observation::Revision(restored.before));
+        let id = self.recorded.invoke(client, now, Op::Restore(restored.backup.clone()));
+        self.recorded.complete(id, now, Response::Restore(restored.revision));
+        self.compacted_revision = self.compacted_revision.max(restored.revision);
+        self.restores.push_back(restored);
     }
 
     fn record_unknown(&mut self, env: &mut Env, id: OpId) {
@@ -146,6 +164,15 @@ impl ClientHistory {
         revision: Revision,
         mut changes: Vec<RevisionEvents>,
     ) -> Verdict {
+        // A member may crash before it reports the restore itself.
+        while let Some(restored) = self.restores.front()
+            && restored.before == self.recorded_revision
+            && restored.revision <= revision
+        {
+            self.recorded_revision = restored.revision;
+            locks.observe_restore(restored.revision, &restored.backup.keys);
+            self.restores.pop_front();
+        }
         if revision <= self.recorded_revision {
             return Ok(());
         }

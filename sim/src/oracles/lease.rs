@@ -4,6 +4,7 @@
 //! - During that time, no client gets a response that the lease does not exist.
 //! - A keep-alive that reaches the leader in time keeps its lease (`lease/in_time.rs`).
 //! - A revoked lease cannot be renewed.
+//! - A restore ends the leases that its backup lacks, and gives the others their full TTL.
 //! - Responses to `LeaseTimeToLive` are correct (`lease/time_to_live.rs`).
 //! - A lease that is not renewed expires. `starvation.rs` checks this whenever a leader has made progress for a while.
 //!   `Reference::check_leases_expired` checks it before and after the final power cut, which restarts the timers of all
@@ -12,8 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::store::LeaseChange;
-use quorate_core::{LeaseId, Ttl};
+use quorate_core::store::io::Applied;
+use quorate_core::{LeaseId, LogIndex, Ttl};
 
+use super::reference::restores::Restored;
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::time::{Nanos, SECOND};
@@ -47,8 +50,14 @@ pub(crate) struct Leases {
     lifetimes: BTreeMap<LeaseId, Lifetime>,
     /// Leases that may end at any time, since a client tried to revoke them or to grant the same ID again.
     may_end_early: BTreeSet<LeaseId>,
-    /// When the revocation was answered.
+    /// When the revocation was answered, or when a restore without the lease was committed.
     revoked: BTreeMap<LeaseId, Nanos>,
+    /// The entry of the latest restore.
+    restored_at: LogIndex,
+    /// The leases that existed just before a restore, or just after it.
+    met_restore: BTreeSet<LeaseId>,
+    /// The leases that a restore has brought back. A reply that names one may refer to its earlier life.
+    revived: BTreeSet<LeaseId>,
     /// The number of leases that expired.
     pub expired: u64,
     time_to_live: TimeToLive,
@@ -63,6 +72,9 @@ impl Leases {
             lifetimes: BTreeMap::new(),
             may_end_early: BTreeSet::new(),
             revoked: BTreeMap::new(),
+            restored_at: LogIndex(0),
+            met_restore: BTreeSet::new(),
+            revived: BTreeSet::new(),
             expired: 0,
             time_to_live: TimeToLive::new(election),
             in_time: InTime::default(),
@@ -98,7 +110,63 @@ impl Leases {
 
     /// The revocation of the lease was answered.
     pub(crate) fn observe_revocation(&mut self, id: LeaseId, now: Nanos) {
-        self.revoked.insert(id, now);
+        if !self.revived.contains(&id) {
+            self.revoked.insert(id, now);
+        }
+    }
+
+    /// Replaces all leases with those of a restore that has just been committed. `reference/lifetimes.rs` checks that a
+    /// revived lease gets its full TTL.
+    pub(super) fn observe_restore(&mut self, now: Nanos, Restored { index, backup, old_leases, .. }: &Restored) {
+        self.restored_at = *index;
+        let kept = BTreeSet::from_iter(backup.leases.iter().map(|lease| lease.id));
+        // No member may have applied the latest grants and expiries yet.
+        let unended =
+            self.lifetimes.iter().filter(|(_, it)| it.since.is_some() && it.ended.is_none()).map(|(id, _)| *id);
+        for id in Vec::from_iter(unended.chain(old_leases.iter().copied()).filter(|id| !kept.contains(id))) {
+            self.lifetimes.entry(id).or_default().ended = Some(now);
+            self.may_end_early.insert(id);
+            self.revoked.insert(id, now);
+        }
+        for lease in &backup.leases {
+            let lifetime = self.lifetimes.entry(lease.id).or_default();
+            lifetime.granted.insert(lease.ttl);
+            lifetime.since.get_or_insert(now);
+            if !old_leases.contains(&lease.id) {
+                (lifetime.since, lifetime.ended) = (Some(now), None);
+                self.revoked.remove(&lease.id);
+                self.may_end_early.insert(lease.id);
+                self.revived.insert(lease.id);
+            }
+        }
+        self.met_restore.extend(old_leases.union(&kept));
+    }
+
+    /// Whether a restore may have removed the lease or its keys, or brought them back.
+    pub(crate) fn has_met_restore(&self, id: LeaseId) -> bool {
+        self.met_restore.contains(&id)
+    }
+
+    /// Whether a restore has ended the lease, perhaps before another one has brought it back.
+    pub(crate) fn was_dropped_by_restore(&self, id: LeaseId) -> bool {
+        self.has_met_restore(id) && self.may_end_early.contains(&id)
+    }
+
+    /// Checks the lease changes in a batch that a member has applied. A restore has overruled those before it.
+    ///
+    /// # Errors
+    /// A lease ended early.
+    pub(crate) fn check_applied(&mut self, applied: &Applied, now: Nanos) -> Verdict {
+        for change in &applied.leases {
+            match change {
+                _ if applied.index > self.restored_at => self.check_change(change, now)?,
+                LeaseChange::Granted(lease) => {
+                    _ = self.lifetimes.entry(lease.id).or_default().granted.insert(lease.ttl)
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// Checks a lease change that a member has applied.
@@ -183,6 +251,8 @@ impl Leases {
             self.lifetimes.remove(&id);
             self.may_end_early.remove(&id);
             self.revoked.remove(&id);
+            self.met_restore.remove(&id);
+            self.revived.remove(&id);
         }
         self.time_to_live.prune(&self.lifetimes);
     }

@@ -7,11 +7,14 @@
 //! - A contender that acquires the lock was first in the queue at the response's revision.
 //! - An observer sees each leader and each proclamation once and in order, starting at its first revision.
 //!
+//! A restore rewinds the queue behind its contenders' backs: it removes keys whose leases live, and brings back keys that
+//! precede the holder's. A place from before a restore therefore only has to be in the queue, and need not be its first.
+//!
 //! `actors/lock_clients.rs` checks that every waiter acquires the lock after the faults end.
 
 use std::collections::BTreeMap;
 
-use quorate_core::request::KeyValue;
+use quorate_core::request::{KeyValue, RangeRequest};
 use quorate_core::{Blob, LeaseId, Revision};
 use quorate_jepsen::model::{Change, Kv};
 
@@ -19,7 +22,7 @@ use super::lease::Leases;
 use super::{Oracle, Verdict};
 use crate::devices::time::Nanos;
 pub(crate) use crate::env::totals::LockCounters as Counters;
-use crate::plan::workload::contender::{LossEvidence, PROTECTED, QUEUE, fence_of};
+use crate::plan::workload::contender::{LossEvidence, PROTECTED, QUEUE, fence_of, queue};
 use crate::plan::workload::observer::{Leader, ObservedSpan};
 
 /// Tracks the queue, and the contenders that believe that they hold the lock.
@@ -73,11 +76,11 @@ impl Locks {
         self.counters.handovers += u64::from(self.last_holder.is_some_and(|last| last != contender));
         self.last_holder = Some(contender);
         self.holders.insert(contender, lease);
-        if !leases.is_surely_alive(lease, now) {
+        if !keeps_place(leases, lease, now) {
             return Ok(());
         }
         let others = self.holders.iter().filter(|(other, _)| **other != contender);
-        match others.into_iter().find(|(_, theirs)| leases.is_surely_alive(**theirs, now)) {
+        match others.into_iter().find(|(_, theirs)| keeps_place(leases, **theirs, now)) {
             None => Ok(()),
             Some((other, theirs)) => fail(format!(
                 "contender {contender} acquires the lock at {now} with lease {lease} and place {place}, while {other} \
@@ -110,7 +113,7 @@ impl Locks {
     ) -> Verdict {
         self.counters.lost += u64::from(self.holders.contains_key(&contender));
         self.counters.fenced_writes_refused += u64::from(by == LossEvidence::GuardedWrite);
-        if leases.is_surely_alive(lease, now) {
+        if keeps_place(leases, lease, now) {
             return fail(format!(
                 "contender {contender} learns by {by:?} at {now} that it has lost the lock, although lease {lease} is alive"
             ));
@@ -135,12 +138,21 @@ impl Locks {
         self.applied.apply(revision, changes.map(|(kv, deleted)| (&kv.key, (!deleted).then_some(kv))))
     }
 
+    /// A member has applied a restore, which has left these keys.
+    pub(crate) fn observe_restore(&mut self, revision: Revision, keys: &[KeyValue]) {
+        self.applied_through = Some(revision);
+        self.applied.restore(revision, keys);
+    }
+
     /// Checks the next part of the history, and the responses that belong to it.
     ///
     /// # Errors
     /// The first violation.
     pub(crate) fn check_history(&mut self, kv: &Kv) -> Verdict {
-        for revision in (self.checked_through.0 + 1..=kv.revision().0).map(Revision) {
+        for revision in kv.revisions(self.checked_through.next()..=kv.revision()) {
+            if kv.restored_by(revision) == Some(revision) {
+                self.checked.restore(revision, &kv.range(&RangeRequest::new(queue()), revision).kvs);
+            }
             let change = |change: &'_ Change| match change {
                 Change::Put { kv, .. } => (kv.clone(), false),
                 Change::Delete { prev, .. } => (prev.clone(), true),
@@ -153,7 +165,7 @@ impl Locks {
         for (at, place) in self.acquired.drain(..) {
             let first = self.checked.first_at(at);
             let was_first = first.is_some_and(|first| first.place == place);
-            if !was_first {
+            if !was_first && kv.restored_by(at).is_none_or(|restored| restored < place) {
                 return fail(format!(
                     "a response reports place {place} as first in the queue at {at}, expected {first:?}"
                 ));
@@ -185,6 +197,11 @@ impl Locks {
     }
 }
 
+/// Whether the contender with this lease can lose its place only by its own doing.
+fn keeps_place(leases: &Leases, lease: LeaseId, now: Nanos) -> bool {
+    leases.is_surely_alive(lease, now) && !leases.has_met_restore(lease)
+}
+
 /// Whether the change is relevant for the lock.
 fn is_relevant(change: &&Change) -> bool {
     is_place(change.key()) || change.key()[..] == *PROTECTED.as_bytes()
@@ -209,9 +226,33 @@ struct Queue {
     /// The fencing token of the last fenced write, and the revision of that write.
     last_fence: (Revision, Revision),
     fenced_writes: u64,
+    /// The revision of the latest restore.
+    restored: Revision,
 }
 
 impl Queue {
+    /// Replaces the queue with the places among `keys`.
+    fn restore(&mut self, revision: Revision, keys: &[KeyValue]) {
+        let places = || keys.iter().filter(|kv| is_place(&kv.key));
+        self.places = places().map(|kv| (kv.create_revision, (kv.key.clone(), kv.mod_revision))).collect();
+        self.keys = places().map(|kv| (kv.key.clone(), kv.create_revision)).collect();
+        self.restored = revision;
+        self.record_first(revision);
+    }
+
+    fn record_first(&mut self, revision: Revision) {
+        let first = self.places.first_key_value();
+        let first = first.map(|(place, (_, written))| Leader { place: *place, proclaimed: *written });
+        if self.firsts.last().and_then(|(_, last)| *last) != first {
+            self.firsts.push((revision, first));
+        }
+    }
+
+    /// Whether `key` has this `place`, which it took before the latest restore.
+    fn was_restored(&self, key: &Blob, place: Revision) -> bool {
+        place < self.restored && self.keys.get(key) == Some(&place)
+    }
+
     /// Applies the changes of a revision: each key with its new state, or `None` if it was deleted.
     fn apply<'a>(
         &mut self,
@@ -231,11 +272,7 @@ impl Queue {
             }
         }
         if is_changed {
-            let first = self.places.first_key_value();
-            let first = first.map(|(place, (_, written))| Leader { place: *place, proclaimed: *written });
-            if self.firsts.last().and_then(|(_, last)| *last) != first {
-                self.firsts.push((revision, first));
-            }
+            self.record_first(revision);
         }
         Ok(())
     }
@@ -243,6 +280,9 @@ impl Queue {
     /// The protected key was written.
     fn check_fenced_write(&mut self, revision: Revision, kv: &KeyValue, first: Option<&(Blob, Revision)>) -> Verdict {
         let fence = fence_of(&kv.value);
+        if fence.as_ref().is_some_and(|(key, place)| self.was_restored(key, *place)) {
+            return Ok(());
+        }
         if fence.as_ref() != first {
             return fail(format!(
                 "a write with the fencing token {fence:?} succeeded at {revision}, but the first in the queue was {first:?}"
@@ -274,7 +314,7 @@ impl Queue {
         };
         let place = kv.create_revision;
         if place != revision {
-            if first.is_none_or(|(first, _)| first != key) {
+            if first.is_none_or(|(first, _)| first != key) && !self.was_restored(key, place) {
                 return fail(format!(
                     "{key:?} makes a proclamation at {revision}, but the first in the queue was {first:?}"
                 ));

@@ -5,6 +5,7 @@ use quorate_core::entry::Entry;
 use quorate_core::raft::eviction::Reader;
 use quorate_core::raft::{Body, Message, Role};
 use quorate_core::replica::{LeaderReply, LeaderRequest, PeerMessage};
+use quorate_core::store::batches;
 use quorate_jepsen::history::{Op, Response};
 
 use super::consensus::check_durable;
@@ -17,8 +18,8 @@ use crate::env::member::Committed;
 use crate::env::situations::Situation;
 use crate::plan::workload::Token;
 
-/// The history's client ID for automatic compactions, which members start themselves.
-const MEMBERS: u64 = u64::MAX;
+/// The history's client ID for the operations that it learns from the log: automatic compactions and restores.
+pub(super) const MEMBERS: u64 = u64::MAX;
 
 impl Oracles {
     /// Checks a frame that arrives at machine `to`.
@@ -192,7 +193,8 @@ impl Oracles {
                     entries.iter().for_each(|entry| _ = self.decided.observe_entry(now, entry));
                     self.level.check_commit(&entries)?;
                     self.level.check_requested()?;
-                    self.check_committed_entries(env, now, &entries)?;
+                    // The history must get a restore between the compactions before it and those after it.
+                    batches(&entries).try_for_each(|entries| self.check_committed_entries(env, now, entries))?;
                     let denied = self.reference.as_ref().map(|reference| &reference.denied_changes);
                     self.membership.check_commit(&entries, denied)?;
                 }
@@ -212,6 +214,7 @@ impl Oracles {
             self.history.recorded.complete(id, now, Response::Compact(compaction.revision));
         }
         self.archive.iter_mut().for_each(|archive| archive.observe_commit(reference));
+        self.check_ended_restores(env, now)?;
         for (at, id) in self.reference.as_mut().expect("checked above").take_no_space_alarms() {
             let machine = env.machine_of(id);
             let reference = self.reference.as_ref().expect("checked above");

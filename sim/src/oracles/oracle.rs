@@ -261,6 +261,14 @@ oracles! {
     SmallRuns = "small-runs" in ["components/explore.rs"],
     /// After the faults and the load, a member keeps no hold, waiter, reservation, refusal or back-off.
     Rest = "rest" in ["oracles/rest.rs"],
+    /// The replies to a restore agree with the log, an abandoned restore ends, and a cluster that awaits a restore serves no
+    /// data.
+    Restore = "restore" in [
+        "actors/restorer/backup.rs",
+        "oracles/reference/restores.rs",
+        "oracles/restore.rs",
+        "simulation/lost_cluster.rs",
+    ],
 }
 
 impl Oracle {

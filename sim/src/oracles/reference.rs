@@ -22,7 +22,7 @@ use quorate_core::request::{Alarm, AlarmKind, RequestOp, ResponseOp, TxnRequest,
 use quorate_core::store::View;
 use quorate_core::store::io::Applied;
 use quorate_core::v2::Reply;
-use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision};
+use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Ttl};
 use quorate_jepsen::auth::{Access, Monitor};
 use quorate_jepsen::model::Model;
 
@@ -37,6 +37,7 @@ use crate::devices::time::Nanos;
 mod etcd;
 mod lifetimes;
 mod quotas;
+pub(crate) mod restores;
 mod rows;
 
 pub(crate) use lifetimes::Lifetimes;
@@ -57,6 +58,7 @@ struct State {
     passwords: Arc<Passwords>,
     alarms: Arc<BTreeSet<Alarm>>,
     leases: Arc<BTreeSet<LeaseId>>,
+    ttls: Arc<BTreeMap<LeaseId, Ttl>>,
     limits: Arc<quotas::Limits>,
 }
 
@@ -99,7 +101,10 @@ pub(crate) struct Reference {
     tokens: Vec<String>,
     alarms: Arc<BTreeSet<Alarm>>,
     leases: Arc<BTreeSet<LeaseId>>,
+    /// The granted TTL of each of the `leases`.
+    ttls: Arc<BTreeMap<LeaseId, Ttl>>,
     limits: Arc<quotas::Limits>,
+    pub(crate) restores: restores::Restores,
     /// The sizes of the changes, if the run has prefix quotas.
     usage: Option<tenants::Model>,
     is_downgrading: bool,
@@ -150,6 +155,7 @@ impl Reference {
             passwords: Arc::default(),
             alarms: Arc::default(),
             leases: Arc::default(),
+            ttls: Arc::default(),
             limits: Arc::default(),
         };
         Self {
@@ -163,7 +169,9 @@ impl Reference {
             tokens: Vec::new(),
             alarms: Arc::default(),
             leases: Arc::default(),
+            ttls: Arc::default(),
             limits: Arc::default(),
+            restores: restores::Restores::default(),
             usage: None,
             is_downgrading: false,
             v2: V2::default(),
@@ -343,6 +351,7 @@ impl Reference {
                             }
                             result.map(V3)
                         }
+                        Operation::V2(_) | Operation::Quota(_) if self.restores.is_awaited => Err(Error::AwaitsRestore),
                         Operation::V2(command) => {
                             let is_on = |kind| self.alarms.iter().any(|alarm| alarm.kind == kind);
                             self.v2.execute(now, &command, (is_on(AlarmKind::Corrupt), is_on(AlarmKind::NoSpace)))?
@@ -352,7 +361,11 @@ impl Reference {
                         Operation::Quota(command) => self.authorize_root(&author).map(|()| {
                             OperationResult::Quota(quotas::execute(Arc::make_mut(&mut self.limits), *command))
                         }),
-                        other @ (Operation::Restore(_) | _) => {
+                        Operation::Restore(command) => match self.authorize_root(&author) {
+                            Ok(()) => self.execute_restore(now, *command, entry.index)?,
+                            Err(error) => Err(error),
+                        },
+                        other => {
                             return Err(Oracle::Reference.violation(format!("the model lacks {other:?}")));
                         }
                     };
@@ -370,6 +383,9 @@ impl Reference {
             self.denied += 1;
             self.denied_changes.extend(matches!(command, Command::Members(_)).then_some(at));
         })?;
+        if self.restores.is_awaited && (is_stopped_by_corrupt(command) || matches!(command, Command::Auth(_))) {
+            return Err(Error::AwaitsRestore);
+        }
         let alarms = &self.alarms;
         if is_stopped_by_corrupt(command) && alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             self.stopped += 1;
@@ -398,6 +414,7 @@ impl Reference {
             Command::LeaseGrant(_) | Command::LeaseRevoke(_) | Command::LeaseExpire(_) => {
                 let outcome = self.model.apply(command)?;
                 self.leases = Arc::new(self.model.leases().keys().copied().collect());
+                self.ttls = Arc::new(self.model.leases().clone());
                 Ok(outcome)
             }
             Command::Downgrade(Some(_)) if self.is_downgrading => Err(Error::DowngradeInProcess),
@@ -495,6 +512,7 @@ impl Reference {
             passwords: Arc::clone(&self.passwords),
             alarms: Arc::clone(&self.alarms),
             leases: Arc::clone(&self.leases),
+            ttls: Arc::clone(&self.ttls),
             limits: Arc::clone(&self.limits),
         });
     }
@@ -709,6 +727,9 @@ fn is_same_result(given: &Result<OperationResult>, expected: &Result<OperationRe
         (_, Ok(V3(Outcome::Done))) if is_membership(given) => true,
         // The oracle `v2` checks the results of v2 writes.
         (Ok(OperationResult::V2(given)), Ok(V3(Outcome::Done))) => matches!(**given, Reply::Written(..)),
+        (Ok(OperationResult::Restore(given)), Ok(OperationResult::Restore(expected))) => {
+            restores::is_same_status(given, expected)
+        }
         _ => given == expected,
     }
 }

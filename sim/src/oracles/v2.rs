@@ -4,7 +4,8 @@
 //! - A write takes effect at most once, and its reply is the model's result.
 //! - A read returns a state of the model. A quorum read or a write never has a lower index than any client had seen
 //!   when the request was sent. Together, these rules make writes and quorum reads linearizable.
-//! - A watch gets each of its events once and in order. It gets error 401 only if it is too far behind.
+//! - A watch gets each of its events once and in order. It gets error 401 only if it is too far behind, or if a
+//!   restore has overtaken it.
 //! - A node does not expire before its TTL has passed in true time, less the drift of the fastest clock.
 //! - After the clients have stopped, all nodes with a TTL expire on time, and then the ticks stop.
 
@@ -56,6 +57,8 @@ struct Proposal {
 pub(crate) struct V2 {
     pub(super) model: Arc<Model>,
     events: BTreeMap<u64, Value>,
+    /// The indexes of the restores.
+    restores: Vec<u64>,
     /// The proposals by their encoded commands. Unique values and the wall clock in a TTL make these distinct.
     proposals: BTreeMap<Blob, Proposal>,
     /// The time at which the last v2 command was committed.
@@ -99,6 +102,20 @@ impl V2 {
         self.events.extend(answer.iter().filter(|_| !write.is_refresh).map(|event| (self.model.index, event.clone())));
         (*result, self.is_used, self.stable) = (Some((answer, self.model.index)), true, None);
         Ok(Ok(OperationResult::V3(Outcome::Done)))
+    }
+
+    /// Replaces the nodes with those of `backup`, and clears the history of events.
+    pub(super) fn restore(&mut self, backup: &Model) {
+        if !self.model.is_unused() || !backup.is_unused() {
+            self.model = Arc::new(self.model.replaced_by(backup));
+            self.restores.push(self.model.index);
+            (self.is_used, self.stable) = (true, None);
+        }
+    }
+
+    /// Whether a restore has cleared the index `from` in the state with this `index`.
+    fn is_cleared(&self, from: u64, index: u64) -> bool {
+        self.restores.iter().any(|restored| (from..=index).contains(restored))
     }
 
     /// Executes a tick, and returns whether it took effect.
@@ -145,7 +162,11 @@ impl V2 {
                 if *is_quorum { "quorum reads" } else { "local reads" },
                 (model.read(path, *is_recursive), model.index),
             ),
-            Op::Watch(watch) if watch.from.is_some_and(|from| from + INDEXES_OFFERED <= model.index) => {
+            Op::Watch(watch)
+                if watch.from.is_some_and(|from| {
+                    from + INDEXES_OFFERED <= model.index || self.is_cleared(from, model.index)
+                }) =>
+            {
                 ("outdated watches", (Err(401), model.index))
             }
             Op::Watch(_) => ("watches", (Ok(Value::Null), model.index)),
@@ -170,9 +191,11 @@ impl V2 {
     ) -> Verdict {
         let mut events = self.events.range(position.next..).take_while(|(at, _)| **at <= index);
         let expected = events.find(|(at, event)| is_watched(position, **at, event));
+        let is_cleared = self.is_cleared(position.next, index);
         let is_right = match line.map(answer_of) {
             // A long poll ends with an empty body instead of the error.
-            Some(Err(401) | Ok(Value::Null)) => position.next + EVENTS_KEPT as u64 <= index,
+            Some(Err(401) | Ok(Value::Null)) => is_cleared || position.next + EVENTS_KEPT as u64 <= index,
+            _ if is_cleared => false,
             line => line.as_ref().map(Result::as_ref) == expected.map(|(_, event)| Ok(event)),
         };
         if !is_right {
@@ -240,7 +263,8 @@ impl V2 {
 
     /// Returns the number of rows that the state needs.
     pub(super) fn rows(&self) -> usize {
-        2 * usize::from(self.is_used) + self.model.rows() + self.events.len().min(EVENTS_KEPT)
+        let events = self.events.range(self.restores.last().copied().unwrap_or(0)..).take(EVENTS_KEPT).count();
+        2 * usize::from(self.is_used) + self.model.rows() + events
     }
 
     /// Forgets the writes that were sent before `lost`, and the events that no member has once it has reached `oldest`.

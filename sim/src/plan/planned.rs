@@ -8,9 +8,9 @@
 
 use std::fmt;
 
-use super::schedule::Fault;
 use super::schedule::fields::{Between, Fields, Format, Links, Member, Number, Side, Signed, Time, Word, bits};
 use super::schedule::file::ParseError;
+use super::schedule::{Fault, Mishap};
 use crate::devices::disk::DiskOperation;
 use crate::devices::name::{Name, names};
 use crate::devices::network::LinkSelector;
@@ -20,6 +20,8 @@ use crate::devices::time::Nanos;
 const FACTOR: Between = Between(1, 10_000);
 /// A rate of up to 100%, in parts per million.
 const PPM: Between = Between(0, 1_000_000);
+/// The revisions that a restore skips. A run can have many of the largest jumps without an overflow.
+const JUMP: Between = Between(0, 1 << 50);
 /// The memory of a member.
 const MEBIBYTES: Between = Between(32, 1 << 20);
 
@@ -238,6 +240,15 @@ faults! {
     "isolate-leaders" IsolateLeaders { after: Time = "500ms", span: Time = "5s" } => "Each new leader is cut off";
     /// Kills or cuts off members just as they join, hand over, rebuild or receive a snapshot.
     "disrupt-transitions" DisruptTransitions { span: Time = "5s" } => "Members get faults as they join or load a snapshot";
+
+    // Backups and restores
+    /// Saves a backup from the member, for a later `restore`. Skipped unless the member serves clients.
+    "backup" Backup { member: Member } => "A backup of {} is saved", Name(member);
+    /// Restores the backup that has `age` newer ones, or a new one if there is none. The cluster continues at least `jump`
+    /// revisions above it. The `mishap` strikes the command after this many `calls`, or at its commit.
+    "restore" Restore {
+        age: Number = "0", jump: JUMP = "0", users: Word = "keep", mishap: Word = "none", calls: Number = "3"
+    } => "A backup is restored{}", if mishap == Mishap::None { String::new() } else { format!(", with the mishap {mishap}") };
 
     // The archive and the proxy
 

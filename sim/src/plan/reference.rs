@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use super::planned::{FAULTS, FaultRow};
-use super::schedule::{Ailment, Impairment, Storage};
+use super::schedule::{Ailment, Impairment, Mishap, Storage, Users};
 use super::swarm::settings::SETTINGS;
 use super::swarm::{Choices, Setup};
 
@@ -26,9 +26,13 @@ fn tables() -> String {
     );
     text.extend(FAULTS.iter().map(|row| format!("| `{}` |{} |\n", example(row), row.about.concat())));
     text += "\n| Field | Values |\n|---|---|\n";
-    for (field, words) in
-        [("impairment", Impairment::WORDS), ("ailment", Ailment::WORDS), ("condition", Storage::WORDS)]
-    {
+    for (field, words) in [
+        ("impairment", Impairment::WORDS),
+        ("ailment", Ailment::WORDS),
+        ("condition", Storage::WORDS),
+        ("users", Users::WORDS),
+        ("mishap", Mishap::WORDS),
+    ] {
         text += &format!("| `{field}` | {} |\n", words.join(", "));
     }
     text += "\n## Settings\n\n| Setting | Values | Meaning |\n|---|---|---|\n";

@@ -15,6 +15,28 @@ pub(crate) use file::FILE_BYTES_MAX;
 pub use file::ParseError;
 
 words! {
+    /// The fate of the users in a [restore](Fault::Restore).
+    pub Users:
+    /// The cluster keeps its users.
+    Keep "keep",
+    /// The users of the backup replace those of the cluster.
+    Replace "replace"
+}
+
+words! {
+    /// What goes wrong with the command of a [restore](Fault::Restore).
+    pub Mishap:
+    /// Nothing goes wrong.
+    None "none",
+    /// The command dies, and leaves its calls in flight.
+    Crash "crash",
+    /// The operator cancels the command.
+    Abort "abort",
+    /// The command commits without sending the remaining chunks.
+    EarlyCommit "early-commit"
+}
+
+words! {
     /// The way in which a [straggler](Fault::Straggler) is impaired.
     pub Impairment:
     /// The member's process is down.
@@ -345,6 +367,24 @@ pub enum Fault {
         /// The lasting fault.
         ailment: Ailment,
     },
+    /// An operator saves a backup.
+    Backup {
+        /// The member that sends the backup.
+        member: usize,
+    },
+    /// An operator restores a backup into the running cluster.
+    Restore {
+        /// The number of backups that were saved after this one.
+        age: usize,
+        /// How far above the backup's revision the cluster must continue.
+        jump: u64,
+        /// The fate of the users, if authentication is enabled.
+        users: Users,
+        /// What goes wrong with the command.
+        mishap: Mishap,
+        /// The mishap follows this many calls, or the first call that commits.
+        calls: u64,
+    },
 }
 
 impl Fault {
@@ -367,6 +407,8 @@ impl Fault {
                 | Self::Uplink { .. }
                 | Self::Prioritize { .. }
                 | Self::Outage { .. }
+                | Self::Backup { .. }
+                | Self::Restore { .. }
         )
     }
 
@@ -419,7 +461,9 @@ impl Fault {
             | Self::Bloat { .. }
             | Self::Reconfigure { .. }
             | Self::Prioritize { .. }
-            | Self::Outage { .. } => 0,
+            | Self::Outage { .. }
+            | Self::Backup { .. }
+            | Self::Restore { .. } => 0,
         }
     }
 

@@ -30,6 +30,7 @@ mod parts;
 pub(crate) mod policies;
 pub(crate) mod proxy;
 mod reader;
+pub(crate) mod restores;
 pub(super) mod settings;
 pub(crate) mod small_disks;
 mod v2;
@@ -334,6 +335,8 @@ pub(crate) struct Setup {
     pub late_start: Option<Nanos>,
     /// Whether the member that starts late has the data of a former cluster.
     pub has_former_data: bool,
+    /// Whether the members start with `--await-restore`, to replace a cluster of which only a backup is left.
+    pub awaits_restore: bool,
     /// Settings of the members.
     pub knobs: Knobs,
     /// The thresholds that differ from the server's.
@@ -445,6 +448,7 @@ impl Setup {
             classes,
             late_start,
             has_former_data: late_start.is_some() && stream(seed, Stream::LateStart, 2).chance(1, 2),
+            awaits_restore: false,
             knobs: draw::knobs(rng, seed, election),
             thresholds: Vec::new(),
             policies,

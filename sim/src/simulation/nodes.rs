@@ -38,7 +38,7 @@ pub(crate) fn run(world: World) -> (Verdict, World) {
     let runtime = Runtime::with_seed_and_config(world.env.setup.seed, madsim::Config::default());
     let world = Rc::new(RefCell::new(world));
     let verdict = catch_panic(|| {
-        world.borrow_mut().begin();
+        world.borrow_mut().begin()?;
         runtime.block_on(async {
             let nodes = Nodes::start(&world);
             supervise(Rc::downgrade(&nodes)).await;

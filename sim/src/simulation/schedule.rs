@@ -33,6 +33,9 @@ impl World {
         if let Some(proxy) = actors.proxy.as_mut().filter(|_| has_happened) {
             proxy.suffer(env, oracles, now, fault)?;
         }
+        if let Some(restorer) = actors.restorer.as_mut().filter(|_| has_happened) {
+            restorer.perform(env, oracles, now, fault)?;
+        }
         Ok(has_happened)
     }
 

@@ -187,7 +187,9 @@ impl Client {
         if context.env.stage == RunStage::Ending && !std::mem::replace(&mut self.is_finishing, true) {
             self.jobs.iter_mut().filter(|job| job.began > now).for_each(|job| (job.began, job.due) = (now, now));
         }
-        if let Some((_, lease)) = self.lease.take_if(|(_, lease)| now >= lease.expires()) {
+        if let Some((id, lease)) = self.lease.take_if(|(_, lease)| now >= lease.expires())
+            && !context.oracles.leases.was_dropped_by_restore(id)
+        {
             context.oracles.suspicions.tolerate(context.oracles.failover.check_lost_lease(
                 number,
                 now.0,
@@ -275,7 +277,9 @@ impl Client {
                 let reply: pb::LeaseKeepAliveResponse = wire::message(reply);
                 if reply.ttl > 0 {
                     self.lease = Some((id, Lease::new(job.began, reply.ttl)));
-                } else if let Some((_, lease)) = self.lease.take() {
+                } else if let Some((_, lease)) = self.lease.take()
+                    && !context.oracles.leases.was_dropped_by_restore(id)
+                {
                     context.oracles.suspicions.tolerate(oracle.check_lost_lease(
                         self.endpoints.number,
                         now,

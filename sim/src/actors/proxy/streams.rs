@@ -177,6 +177,9 @@ impl Proxy {
         }
         let response: pb::WatchResponse = wire::message(bytes.clone());
         self.stream_checker.observe_member_response(now, &stream.connect, &response);
+        if response.compact_revision > 0 {
+            self.process.cache.compacted(response.compact_revision);
+        }
         self.step_watches(env, oracles, now, Input::Response(upstream, response))
     }
 
@@ -240,6 +243,7 @@ impl Proxy {
         match out {
             Output::Reply(client, reply) => {
                 self.stream_checker.check_reply(client, &reply, &mut env.totals.proxy)?;
+                self.cache_checker.observe_canceled_watcher(reply.compact_revision);
                 let subscription = self.process.clients[&client].subscription;
                 let (link, at) = env.reply_arrival(now, env.link_of_watcher(subscription.client));
                 let (bytes, cost) = (reply.encode_to_vec().into(), cost(&reply));
@@ -299,8 +303,8 @@ impl Proxy {
 /// Whether the member on this machine accepts a watch stream that arrives now.
 pub(crate) fn accepts_streams(env: &Env, member: usize) -> bool {
     let machine = &env.machines[member];
-    let is_running =
-        !machine.paused && (machine.has_guest || machine.process.as_ref().is_some_and(|process| !process.is_learner()));
+    let is_running = !machine.paused
+        && (machine.has_guest || machine.process.as_ref().is_some_and(|it| !it.is_learner() && !it.awaits_restore()));
     is_running && !env.is_diverged(member) && !env.is_state_lost(member)
 }
 

@@ -159,6 +159,8 @@ impl Contender {
         let key = key_of(self.lease);
         let fail = |text: String| Err(Oracle::Lock.violation(format!("the key {key:?} {text}")));
         let place_in = |reply| message::<pb::RangeResponse>(reply).kvs.first().map(|kv| kv.create_revision);
+        // A restore may have brought back this key or an earlier one.
+        let is_rewound = context.oracles.leases.has_met_restore(self.lease);
         Ok(match self.stage {
             Stage::Grant => {
                 self.lease = LeaseId(message::<pb::LeaseGrantResponse>(reply).id);
@@ -177,14 +179,17 @@ impl Contender {
             Stage::ReadLeader { place } => {
                 let LeaderResponse { header, kv } = message(reply);
                 match kv.unwrap_or_default().create_revision {
-                    first if first < place => return fail(format!("won a campaign at place {place}, behind {first}")),
-                    first if first > place => return self.lost(context),
+                    first if first < place && !is_rewound => {
+                        return fail(format!("won a campaign at place {place}, behind {first}"));
+                    }
+                    first if first != place => return self.lost(context),
                     _ => self.acquired(context, place, header.unwrap_or_default().revision)?,
                 }
                 Stage::Proclaim { place }
             }
             Stage::Proclaim { place } => Stage::Release { place },
             Stage::Release { place } => Stage::ReadReleased { place },
+            Stage::ReadReleased { .. } | Stage::ProclaimLate { .. } if is_rewound => Stage::Revoke,
             Stage::ReadReleased { place } if place_in(reply) == Some(place) => {
                 return fail("outlives its release".into());
             }

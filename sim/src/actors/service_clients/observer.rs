@@ -42,7 +42,10 @@ impl Observer {
         let (at, kv) = (Revision(header.unwrap_or_default().revision), kv.unwrap_or_default());
         let leader = Leader { place: Revision(kv.create_revision), proclaimed: Revision(kv.mod_revision) };
         let last = self.last.replace(leader);
-        if last >= Some(leader) {
+        let model = context.oracles.reference.as_ref().map(|reference| reference.model().kv());
+        let restored = model.and_then(|kv| kv.restored_by(at));
+        let is_rewound = self.spans.last().is_some_and(|span| Some(span.through) < restored);
+        if last >= Some(leader) && !is_rewound {
             return Err(Oracle::Lock.violation(format!("Observe reports {leader:?} after {last:?}")));
         }
         // A call may skip leaders only if their history is compacted.

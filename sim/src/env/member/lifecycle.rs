@@ -9,6 +9,7 @@ use quorate_member::boot::Stamp;
 use quorate_member::driver::io::Event;
 use quorate_member::lifecycle::{Admission, Gate, handover_timeout};
 use quorate_member::peer::Identity;
+use quorate_member::service::check_restored;
 
 use super::Process;
 use crate::devices::backend::SimBackends;
@@ -25,6 +26,12 @@ impl Process {
     #[must_use]
     pub(crate) fn accepts_streams(&self) -> bool {
         self.gate().admit(false) == Admission::Serve && !self.gate().turns_clients_away()
+    }
+
+    /// Whether it refuses watches and backups, because its cluster awaits a restore.
+    #[must_use]
+    pub(crate) fn awaits_restore(&self) -> bool {
+        check_restored(&self.published.view).is_err()
     }
 
     /// The process receives SIGTERM.

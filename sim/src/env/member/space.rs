@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_core::Instant;
 use quorate_core::auth::Author;
 use quorate_core::error::Error;
@@ -93,6 +94,12 @@ impl Process {
             next_read: now,
         });
         Ok(())
+    }
+
+    /// Returns the file of a backup that a client reads at once.
+    pub(crate) fn save_backup(&self) -> Result<Bytes, Error> {
+        let mut stream = SnapshotStream::new(&Author::Member, self.pin(), &self.status)?;
+        Ok(std::iter::from_fn(|| stream.next_message()).flat_map(|message| message.blob).collect())
     }
 
     /// Whether the member cancels `backup` now, because it keeps too much disk space in use.

@@ -114,11 +114,12 @@ impl Storage for SimStorage<'_> {
     }
 }
 
-/// Whether a member starts with `--force-new-cluster` and with `--archive`, the memory that it finds, and its priority.
+/// Whether a member starts with `--force-new-cluster`, `--archive` and `--await-restore`, the memory that it finds, and its priority.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Flags {
     pub(crate) forces_new_cluster: bool,
     pub(crate) is_archived: bool,
+    pub(crate) awaits_restore: bool,
     pub(crate) memory: Memory,
     pub(crate) leader_priority: u64,
 }
@@ -141,7 +142,7 @@ impl Process {
     /// `observe` receives the replica and its leases before the first step.
     pub(crate) fn start_with(
         start: &Start<'_>,
-        Flags { forces_new_cluster, is_archived, memory, leader_priority }: Flags,
+        Flags { forces_new_cluster, is_archived, awaits_restore, memory, leader_priority }: Flags,
         (disk, backends): (&SimDisk, &SimBackends),
         rng: &mut Rng,
         following: Option<&following::Options>,
@@ -190,6 +191,9 @@ impl Process {
         };
         let Started { wal, mut applier, mut replica, result, removed_peers } =
             boot::start(&mut storage, options, observe_start)?;
+        if awaits_restore {
+            replica = replica.awaiting_restore();
+        }
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {

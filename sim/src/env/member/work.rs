@@ -8,6 +8,7 @@ use quorate_core::entry::Payload;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::request::{KeyRange, RangeRequest, RequestOp, TxnRequest};
+use quorate_core::restore;
 use quorate_core::{LeaseId, LogIndex};
 use quorate_member::applier;
 
@@ -23,6 +24,8 @@ const HUGE_TIME_MIN: Nanos = 3 * KEY_TIME;
 /// How many real keys and bytes each key and byte of a huge entry stands for.
 const HUGE_SCALE: u64 = 400_000;
 
+/// The commit of a restore takes as long as reading this many keys, because the member loads its index anew.
+const RELOAD_KEYS: u64 = 20_000;
 /// The maximum time for one entry.
 const ENTRY_TIME_MAX: Nanos = 10 * SECOND;
 
@@ -62,6 +65,7 @@ impl Process {
             Operation::V3(Command::Txn(txn)) => self.keys_of_txn(txn),
             Operation::V3(Command::LeaseRevoke(id)) => self.keys_of_lease(*id),
             Operation::V3(Command::LeaseExpire(ids)) => ids.iter().map(|id| self.keys_of_lease(*id)).sum(),
+            Operation::Restore(command) if matches!(**command, restore::Command::Commit { .. }) => RELOAD_KEYS,
             _ => 0,
         }
     }

@@ -86,7 +86,8 @@ impl Audit<'_> {
         self.histories.iter().filter(move |history| history.timelines.contains(&timeline))
     }
 
-    /// Restores `target`, and checks the result. The inner error has the ranges that the refusal names.
+    /// Restores `target`, or the online restore that has skipped it, and checks the result. The inner error has the ranges that
+    /// the refusal names.
     pub(crate) fn restore(
         &mut self,
         timeline: &Timeline,
@@ -95,6 +96,13 @@ impl Audit<'_> {
         let mut backends = backends();
         let restored = match archive::restore(timeline, target, &mut self.objects, &mut backends) {
             Err(ReadError::Unrestorable { ranges, .. }) => return Ok(Err(ranges)),
+            Err(ReadError::Skipped(after)) => {
+                let before = self.writers_of(timeline.id()).find_map(|it| it.restores.get(&after).copied());
+                let is_skipped =
+                    matches!(target, Target::Revision(it) if before.is_some_and(|before| before < it && it < after));
+                require!(is_skipped, "{target} is refused as skipped by a restore at {after}");
+                return self.restore(timeline, Target::Revision(after));
+            }
             Err(ReadError::Fork { revision, writers }) if self.writers_of(timeline.id()).count() > 1 => {
                 let branches = writers.map(|writer| timeline.branch(writer));
                 require!(
@@ -238,6 +246,7 @@ impl Audit<'_> {
         match archive::restore_observed(timeline, since, target, &mut self.objects, &mut backends(), observer) {
             // A later base can start a chain that overlaps the first one.
             Err(ReadError::Unrestorable { .. }) if timeline.bases().count() > 1 => return Ok(()),
+            Err(ReadError::CrossesRestore(at)) if at > since && history.restores.contains_key(&at) => return Ok(()),
             result => result?,
         };
         let expected = history.changes.range(since.next()..range.last.revision.next());

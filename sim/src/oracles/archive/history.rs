@@ -12,14 +12,17 @@ use quorate_jepsen::model::{Change, Kv};
 use quorate_member::archive::Id;
 
 use crate::devices::time::Nanos;
+use crate::plan::workload::operator::everything;
 
 /// A key with its new version, or with `None` if it was deleted.
 pub(super) type KeyChange = (Blob, Option<KeyValue>);
 
-/// The history of one cluster. A restore or a rollback of all disks begins another one.
+/// The history of one cluster. An offline restore or a rollback of all disks begins another one.
 #[derive(Default)]
 pub(crate) struct History {
     pub(super) changes: BTreeMap<Revision, Vec<KeyChange>>,
+    /// The revision of each online restore, with the last revision before it. Its changes replace all keys.
+    pub(super) restores: BTreeMap<Revision, Revision>,
     /// The timelines that the cluster has changed.
     pub(crate) timelines: BTreeSet<Id>,
     /// The timelines to which the cluster has uploaded a segment or a part of a base.
@@ -43,15 +46,22 @@ impl History {
             Change::Put { kv, .. } => (kv.key.clone(), Some(kv.clone())),
             Change::Delete { prev, .. } => (prev.key.clone(), None),
         };
-        for revision in (self.revision().0 + 1..=kv.revision().0).map(Revision) {
-            self.changes.insert(revision, kv.changes(revision).iter().map(convert).collect());
+        for revision in kv.revisions(self.revision().next()..=kv.revision()) {
+            let mut changes = Vec::from_iter(kv.changes(revision).iter().map(convert));
+            if kv.restored_by(revision) == Some(revision) {
+                self.restores.insert(revision, self.revision());
+                changes.extend(self.keys_at(self.revision()).into_iter().map(|old| (old.key.clone(), None)));
+                kv.visit(&everything(), revision, |new| changes.push((new.key.clone(), Some(new.clone()))));
+            }
+            self.changes.insert(revision, changes);
         }
     }
 
     /// Returns the history of another cluster, which starts from `revision`.
     pub(crate) fn fork(&self, revision: Revision) -> Self {
         let changes = self.changes.range(..=revision).map(|(at, changes)| (*at, changes.clone())).collect();
-        Self { changes, ..Self::default() }
+        let restores = self.restores.range(..=revision).map(|(at, before)| (*at, *before)).collect();
+        Self { changes, restores, ..Self::default() }
     }
 
     /// Returns the keys at `revision`.

@@ -56,6 +56,9 @@ impl Window<'_> {
 
     pub(super) fn check_answer(&self, bytes: &Bytes) -> Result<(), String> {
         let now = self.applied;
+        if !self.reference.restores.has_data(now) && !is_served_without_data(&self.call.request) {
+            return Err("the cluster awaits a restore".into());
+        }
         if self.call.is_session_expired && self.needs_session() {
             return Err("its session had expired".into());
         }
@@ -142,6 +145,7 @@ impl Window<'_> {
         let (monitor, (newest, compacted)) =
             (self.reference.monitor(self.applied), self.reference.revisions(self.applied));
         let is_true = match &self.call.request {
+            _ if says(Error::AwaitsRestore) => !self.reference.restores.has_data(self.arrival.applied),
             request if says(Error::Corrupt) => {
                 matches!(request, ClientRequest::Op(_, op) if command(op).is_some())
                     && self.states(self.since()).any(|at| self.reference.is_alarmed(AlarmKind::Corrupt, at))
@@ -386,6 +390,12 @@ fn named_alarms(bytes: &Bytes) -> Vec<Alarm> {
     alarms
 }
 
+/// Whether a cluster that awaits a restore serves the request.
+fn is_served_without_data(request: &ClientRequest) -> bool {
+    let ClientRequest::Background(task) = request else { return false };
+    task.alarm_command().is_some() || matches!(task, BackgroundTask::Alarms | BackgroundTask::AuthStatus)
+}
+
 /// Whether the request needs no valid token.
 fn is_open_to_all(request: &ClientRequest) -> bool {
     matches!(request, ClientRequest::Background(BackgroundTask::Login { .. }))
@@ -402,6 +412,7 @@ fn command(op: &Op) -> Option<Command> {
         Op::Compact(revision) => Command::Compact { revision },
         Op::LeaseGrant { id, ttl } => Command::LeaseGrant(Lease { id: id.unwrap_or(LeaseId(1)), ttl }),
         Op::LeaseRevoke(id) => Command::LeaseRevoke(id),
+        Op::Restore(_) => unreachable!("a restore takes several calls"),
     })
 }
 

@@ -19,7 +19,8 @@ const AGE_MAX: Nanos = 10 * SECOND;
 /// - answers a serializable range, at a revision that is not compacted;
 /// - was given by a member, at most 10 s ago, to the same request with the same token;
 /// - was not requested before a change of permissions through the proxy;
-/// - lacks no write that the proxy has acknowledged.
+/// - lacks no write that the proxy has acknowledged;
+/// - is not older than a compaction or a restore that has canceled a watcher, whose client lists its keys next.
 ///
 /// With ordering, no read shows an older revision than a reply that the proxy gave before the read began.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub(crate) struct CacheChecker {
     /// Recently acknowledged writes, each with its time and revision.
     writes: VecDeque<(Nanos, i64, Write)>,
     permissions_changed_at: Nanos,
+    /// The highest compacted revision that the proxy has reported to a watcher.
+    reported_floor: i64,
     /// Each time at which the highest revision in a reply rose, with that revision.
     revisions: VecDeque<(Nanos, i64)>,
 }
@@ -84,7 +87,7 @@ impl CacheChecker {
     #[must_use]
     pub(crate) fn new(is_ordered: bool) -> Self {
         let (reads, writes, revisions) = Default::default();
-        Self { is_ordered, reads, writes, permissions_changed_at: 0, revisions }
+        Self { is_ordered, reads, writes, permissions_changed_at: 0, reported_floor: 0, revisions }
     }
 
     /// Records a successful `reply` to a call other than a range.
@@ -121,6 +124,11 @@ impl CacheChecker {
         };
         self.writes.extend(writes.into_iter().map(|write| (now, revision(header), write)));
         self.observe_revision(now, revision(header));
+    }
+
+    /// Records the compacted revision in a reply to a watcher, which is 0 unless a compaction has canceled it.
+    pub(crate) fn observe_canceled_watcher(&mut self, floor: i64) {
+        self.reported_floor = self.reported_floor.max(floor);
     }
 
     fn observe_revision(&mut self, now: Nanos, revision: i64) {
@@ -189,6 +197,8 @@ impl CacheChecker {
             return fail("the reply is too old");
         } else if asked_at < self.permissions_changed_at {
             return fail("permissions have changed since");
+        } else if revision(reply.header) < self.reported_floor {
+            return fail("a watcher has been canceled since");
         } else if (1..compacted).contains(&request.revision) {
             return fail("that revision is compacted");
         }

@@ -8,6 +8,7 @@ use quorate_core::entry::Payload;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal};
 use quorate_core::raft::Raft;
+use quorate_core::request::Lease;
 use quorate_core::{LeaseId, LogIndex};
 
 use crate::devices::time::{MILLI, Nanos};
@@ -53,6 +54,12 @@ impl Lifetimes {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Replaces all leases with those of a restore, which get their full TTL.
+    pub(super) fn restart(&mut self, now: Nanos, leases: &[Lease]) {
+        let lifetime = |lease: &Lease| Lifetime { until: now + by_fastest_clock(lease.ttl), checkpointed: None };
+        self.0 = leases.iter().map(|lease| (lease.id, lifetime(lease))).collect();
     }
 
     /// Notes the checkpoints that a leader has cleared in committed entries after index `known`. A leader with a slow

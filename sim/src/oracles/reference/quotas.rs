@@ -10,6 +10,7 @@ use quorate_jepsen::model::Change;
 
 use super::Reference;
 use crate::oracles::tenants::{Model, Put};
+use crate::plan::workload::operator::everything;
 
 /// The limit of each scope.
 pub(crate) type Limits = BTreeMap<Scope, u64>;
@@ -49,13 +50,22 @@ impl Reference {
         Some(usage.as_of(state.revision.0, self.state(compacted_at).compacted.0, rules).allows_each(&paths))
     }
 
+    /// Records the sizes of the keys that a restore has just put in the place of all others.
+    pub(super) fn record_restored_usage(&mut self) {
+        let (Some(usage), revision) = (&mut self.usage, self.model.revision()) else { return };
+        usage.delete("", revision.0);
+        self.model
+            .kv()
+            .visit(&everything(), revision, |kv| usage.record(text(&kv.key), Some(kv.value.len()), revision.0));
+    }
+
     /// Records the sizes of the changes after revision `before`.
     pub(super) fn record_usage(&mut self, before: Revision) {
         let Some(usage) = &mut self.usage else { return };
-        for revision in before.0 + 1..=self.model.revision().0 {
-            for change in self.model.kv().changes(Revision(revision)) {
+        for revision in self.model.kv().revisions(before.next()..=self.model.revision()) {
+            for change in self.model.kv().changes(revision) {
                 let bytes = if let Change::Put { kv, .. } = change { Some(kv.value.len()) } else { None };
-                usage.record(text(change.key()), bytes, revision);
+                usage.record(text(change.key()), bytes, revision.0);
             }
         }
     }

@@ -18,6 +18,8 @@ use crate::devices::name::Name;
 /// distinguishes the rows of changes and of values.
 type Counts = BTreeMap<(u8, Revision), usize>;
 
+/// The parts of a restore's chunks other than keys. Only a stage has such rows.
+const ITEMS: u8 = 0x01;
 const LEASE: u8 = 0x03;
 const USER: u8 = 0x07;
 const ROLE: u8 = 0x08;
@@ -30,8 +32,8 @@ const VALUE: u8 = 0x20;
 const RECORD_BYTES: usize = 64;
 /// What the quota counts for a lease. (`core/src/store/lease.rs`)
 const LEASE_BYTES: u64 = 64;
-/// An exclusive upper bound on the row kinds.
-const END: u8 = 0x22;
+/// The first byte of the rows that restores have written. The number of their bank and their own kind follow.
+const BANK: u8 = 0x40;
 
 impl Reference {
     /// Checks the rows of a member that has applied all entries up to `at` and has no pending removals.
@@ -50,7 +52,7 @@ impl Reference {
             );
             return Err(Oracle::Rows.violation(text));
         }
-        let (found, expected) = (count(rows), self.expected_rows());
+        let (found, expected) = (count(rows, self.restores.staged_bank()), self.expected_rows());
         let kinds = found.keys().chain(expected.keys());
         let differs = kinds.copied().find(|kind| found.get(kind) != expected.get(kind));
         let Some(kind @ (tag, revision)) = differs else { return Ok(()) };
@@ -110,9 +112,16 @@ impl Reference {
     }
 }
 
-fn count(rows: &dyn Rows) -> Counts {
+/// Counts the rows, except for those in the bank of the `stage`.
+fn count(rows: &dyn Rows, stage: Option<u32>) -> Counts {
+    let stage = stage.map(|number| [&[BANK], &number.to_be_bytes()[..]].concat());
+    let stage = stage.as_deref();
     let mut counts = Counts::new();
-    rows.scan(&[LEASE], &[END], &mut |key, _| {
+    rows.scan(&[LEASE], &[BANK + 1], &mut |key, _| {
+        let (bank, key) = key.split_at(if key[0] == BANK { 5 } else { 0 });
+        if Some(bank) == stage {
+            return ControlFlow::Continue(());
+        }
         // The key of a value ends with its revision.
         let revision = match key[0] {
             RECORD => &key[1..9],
@@ -120,7 +129,7 @@ fn count(rows: &dyn Rows) -> Counts {
             _ => &[0; 8],
         };
         let revision = Revision(i64::from_be_bytes(revision.try_into().expect("eight bytes")));
-        if matches!(key[0], LEASE | USER | ROLE | ALARM | RECORD | VALUE..) {
+        if matches!(key[0], ITEMS | LEASE | USER | ROLE | ALARM | RECORD | VALUE..) {
             *counts.entry((key[0].min(VALUE), revision)).or_default() += 1;
         } else if v2::is_row(key) {
             *counts.entry((V2, revision)).or_default() += 1;

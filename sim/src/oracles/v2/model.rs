@@ -50,6 +50,15 @@ impl Default for Model {
 }
 
 impl Model {
+    pub(super) fn is_unused(&self) -> bool {
+        (self.index, self.ticks) == (Self::default().index, 0)
+    }
+
+    /// Returns the state that a restore of `backup` leaves.
+    pub(super) fn replaced_by(&self, backup: &Self) -> Self {
+        Self { index: self.index.max(backup.index) + 1, ticks: self.ticks.max(backup.ticks) + 1, ..backup.clone() }
+    }
+
     /// Returns the number of rows that the nodes need: one for each node, and one for each value that is not empty.
     pub(super) fn rows(&self) -> usize {
         self.nodes.len()

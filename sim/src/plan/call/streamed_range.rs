@@ -35,6 +35,7 @@ impl AnyCall for StreamedRange {
         if let Event::Answered(answer) = event {
             return answer.map(|_| Step::Reply);
         }
+        quorate_member::service::check_restored(state.view)?;
         let (request, stream) = RangeStream::begin(std::mem::take(&mut self.request), state.settings)?;
         self.is_trying = request.is_none() && stream.tries_read_index(state.view);
         self.stream = Some(stream);

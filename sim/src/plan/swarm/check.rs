@@ -102,7 +102,9 @@ impl Setup {
                 self.proxy.is_none().then_some("the run has no proxy")
             }
             _ if fault.needs_whole_run() && self.is_migration() => Some("a migration does not support this fault"),
-            Fault::Memory { .. } | Fault::Prioritize { .. } if self.skips_fsync() => {
+            Fault::Memory { .. } | Fault::Prioritize { .. } | Fault::Backup { .. } | Fault::Restore { .. }
+                if self.skips_fsync() =>
+            {
                 Some("a run without syncs does not support this fault")
             }
             Fault::Bloat { .. } => self.small_disks.is_none().then_some("the fault needs disks=small"),

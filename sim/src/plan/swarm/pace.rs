@@ -4,7 +4,7 @@
 //! wake-up or a missing retry, because the next request repairs it. Most seeds therefore get a *short* run.
 
 use super::faults::draw_schedule;
-use super::{Choices, Classes, Setup, Stream, pick, small_disks, stream};
+use super::{Choices, Classes, Setup, Stream, pick, restores, small_disks, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::schedule::{Fault, ScheduledFault};
 
@@ -42,7 +42,11 @@ impl Setup {
             // Seeds with v2 clients draw these faults without their class.
             setup.schedule.retain(|it| !matches!(it.fault, Fault::WallClock { .. }));
         }
-        setup.completed()
+        let mut setup = setup.completed();
+        if restores::is_drawn(seed) && choices.faults.is_none() && !choices.skips_fsync {
+            setup.draw_restores();
+        }
+        setup
     }
 
     /// Turns a steady run into a short one. This may change only the values that a schedule file can set.

@@ -29,6 +29,7 @@ pub(in crate::plan) enum Part {
     QuietClients,
     PrefixQuotas,
     SharedLogins,
+    AwaitRestore,
 }
 
 impl Part {
@@ -43,7 +44,8 @@ impl Part {
             Self::Admins => "late-start, fsync=off or mode=migration",
             Self::LateStart => "admins, fewer than 3 members, fsync=off or mode=migration",
             Self::FormerData => "late-start=off, admins, fewer than 3 members, fsync=off or mode=migration",
-            Self::Quota => "contenders, controllers, disks=small, fsync=off or mode=migration",
+            Self::AwaitRestore => "quota-bytes, fsync=off or mode=migration",
+            Self::Quota => "contenders, controllers, await-restore, disks=small, fsync=off or mode=migration",
             Self::Contenders | Self::Controllers => "quota-bytes, disks=small or fsync=off",
             Self::Archive => "a duration above 120s, fsync=off or mode=migration",
             Self::V2Clients | Self::FailoverClients | Self::QuietClients | Self::PrefixQuotas | Self::SharedLogins => {
@@ -76,6 +78,7 @@ impl Setup {
             Part::FailoverClients => self.has_failover_clients,
             Part::QuietClients => self.has_quiet_clients,
             Part::PrefixQuotas => self.policies.prefix_quotas,
+            Part::AwaitRestore => self.awaits_restore,
             Part::SharedLogins => self.policies.auth && self.policies.shares_logins,
         }
     }
@@ -86,7 +89,7 @@ impl Setup {
         match part {
             Part::Drills => true,
             Part::Admins | Part::V2Clients | Part::FailoverClients => is_ordinary,
-            Part::QuietClients | Part::PrefixQuotas | Part::SharedLogins => is_ordinary,
+            Part::QuietClients | Part::PrefixQuotas | Part::SharedLogins | Part::AwaitRestore => is_ordinary,
             Part::LateStart | Part::FormerData => is_ordinary && self.members >= 3,
             Part::Quota => is_ordinary && self.small_disks.is_none(),
             Part::Archive => is_ordinary && self.duration <= archive::DURATION_MAX,
@@ -133,6 +136,7 @@ impl Setup {
             Part::FailoverClients => self.has_failover_clients = is_on,
             Part::QuietClients => self.has_quiet_clients = is_on,
             Part::PrefixQuotas => self.policies.prefix_quotas = is_on,
+            Part::AwaitRestore => self.awaits_restore = is_on,
             Part::SharedLogins => {
                 self.switch(Part::Auth, true);
                 self.policies.shares_logins = is_on;
@@ -148,8 +152,8 @@ impl Setup {
         let excluded: &[Part] = match part {
             Part::Admins => &[Part::LateStart],
             Part::LateStart => &[Part::Admins],
-            Part::Quota => &[Part::Contenders, Part::Controllers],
-            Part::Contenders | Part::Controllers => &[Part::Quota],
+            Part::Quota => &[Part::Contenders, Part::Controllers, Part::AwaitRestore],
+            Part::Contenders | Part::Controllers | Part::AwaitRestore => &[Part::Quota],
             _ => &[],
         };
         excluded.iter().for_each(|other| self.switch(*other, false));

@@ -154,6 +154,7 @@ pub(in crate::plan) const SETTINGS: &[Setting] = &[
     switch("shared-logins", Part::SharedLogins, "Contenders, administrators, failover clients and quiet clients act as users too."),
     switch("prefix-quotas", Part::PrefixQuotas, "An operator limits the bytes under some prefixes."),
     number("quota-bytes", 1_000..=BYTES_MAX, place!(policies.quota_bytes?), "The backend quota.").of(Part::Quota).off("off"),
+    switch("await-restore", Part::AwaitRestore, "The members start with `--await-restore`, and the first backup is that of a lost cluster."),
     switch("auto-compaction", Part::AutoCompaction, "The members compact their history by themselves."),
     switch("archive", Part::Archive, "The members keep a continuous backup."),
     switch("proxy", Part::Proxy, "Most clients connect through the gRPC proxy."),

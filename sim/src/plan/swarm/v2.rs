@@ -35,7 +35,7 @@ impl Setup {
     /// If such a run has v2 clients, that build lacks v2.
     pub(crate) fn first_level(&self) -> FeatureLevel {
         let rng = &mut stream(self.seed, Stream::Workload, STREAM + 2);
-        if !(self.classes.upgrade && rng.chance(1, 2)) {
+        if !(self.classes.upgrade && rng.chance(1, 2)) || self.awaits_restore {
             FEATURE_LEVEL
         } else if is_drawn(self.seed) {
             FeatureLevel(v2::LEVEL.0 - 1)

@@ -420,6 +420,11 @@ impl Contender {
                 self.stage = Stage::FindingPredecessor { place };
             }
             (Stage::FindingPredecessor { place }, Some(Response::Range(result))) => match one(result) {
+                // A restore has brought back the key of an earlier turn.
+                (Some(ahead), _) if ahead.key == key_of(lease) => {
+                    self.drop_session();
+                    return Ok(Some(LockEvent::Lost { lease, by: LossEvidence::Read }));
+                }
                 (Some(ahead), revision) => {
                     self.connections += 1;
                     self.watch =

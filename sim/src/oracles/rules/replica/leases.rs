@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::command::Command;
+use quorate_core::entry::Entry;
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{LeaderReply, LeaderRequest, PeerMessage, Replica};
 use quorate_core::store::{LeaseChange, LeaseRecord};
@@ -125,6 +126,8 @@ impl Leases {
                 self.leases.entry(*id).and_modify(|lease| lease.revocation = step.before.last.next());
             }
             Command::LeaseExpire(ids) => {
+                let mut unapplied = step.raft.entries_after(applied).filter(|entry| entry.index <= step.before.last);
+                require(!unapplied.any(Entry::commits_restore), "no lease expires while a restore is in the log")?;
                 self.next_check = Instant(0);
                 for id in ids {
                     let lease = self.leases.get_mut(id).filter(|it| self.is_timing && !it.is_expiring);

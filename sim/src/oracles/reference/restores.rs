@@ -1,0 +1,247 @@
+//! The online restores that follow from the log.
+//!
+//! The model ignores the contents of chunks. A commit installs the state that the reference itself had when the backup was
+//! saved, so the file, its chunks and the stage are all checked against an independent source.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_core::error::Error;
+use quorate_core::operation::OperationResult;
+use quorate_core::request::{AlarmKind, Lease};
+use quorate_core::restore::{Command, Failure, Status};
+use quorate_core::{LeaseId, LogIndex, Revision};
+use quorate_jepsen::history::Backup;
+
+use super::{Oracle, Reference, Result, Sequence, State, Violation};
+use crate::devices::time::Nanos;
+use crate::plan::workload::operator::everything;
+
+/// The cluster remembers the outcomes of this many restores.
+const OUTCOMES_KEPT: usize = 8;
+
+/// The data that a backup must hold.
+#[derive(Debug)]
+pub(crate) struct Contents {
+    backup: Arc<Backup>,
+    state: State,
+}
+
+/// A restore that has replaced the data.
+#[derive(Debug)]
+pub(crate) struct Restored {
+    pub(crate) index: LogIndex,
+    /// The store's revision before the restore, and after it.
+    pub(crate) before: Revision,
+    pub(crate) revision: Revision,
+    pub(crate) backup: Arc<Backup>,
+    /// The leases that existed before the restore.
+    pub(crate) old_leases: Arc<BTreeSet<LeaseId>>,
+}
+
+/// The end of a restore.
+#[derive(Debug)]
+pub(crate) enum Ending {
+    Restored(Restored),
+    Failed { began: Nanos, failure: Failure },
+}
+
+/// The restore in progress.
+#[derive(Debug)]
+struct Stage {
+    id: u64,
+    /// When its first command was committed, and when the latest one of its client.
+    began: Nanos,
+    touched: Nanos,
+    is_approved: bool,
+    chunks: BTreeSet<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Restores {
+    /// Whether the cluster replaces a lost one, and has not been restored yet.
+    is_needed: bool,
+    /// Whether the log has put the cluster into the state in which it refuses data.
+    pub(super) is_awaited: bool,
+    /// The entry of the first restore, if the cluster has needed one.
+    first: Option<LogIndex>,
+    /// The backup of each command.
+    contents: BTreeMap<u64, Arc<Contents>>,
+    stage: Option<Stage>,
+    /// The IDs and the outcomes of all restores, oldest first.
+    outcomes: Vec<(u64, Status)>,
+    endings: Vec<Ending>,
+}
+
+impl Restores {
+    /// Records the backup that the command with this `id` sends.
+    pub(crate) fn observe_command(&mut self, id: u64, contents: Arc<Contents>) {
+        self.contents.insert(id, contents);
+    }
+
+    pub(crate) fn is_needed(&self) -> bool {
+        self.is_needed
+    }
+
+    /// Whether the state after entry `at` may serve data.
+    pub(crate) fn has_data(&self, at: LogIndex) -> bool {
+        !self.is_needed && self.first <= Some(at)
+    }
+
+    /// Returns when the client of the restore in progress was last heard, if there is such a restore.
+    pub(crate) fn touched(&self) -> Option<Nanos> {
+        self.stage.as_ref().map(|stage| stage.touched)
+    }
+
+    /// Returns the number of the bank of rows that the restore in progress fills. Each restore has a new one.
+    pub(super) fn staged_bank(&self) -> Option<u32> {
+        self.stage.as_ref().map(|_| u32::try_from(self.outcomes.len() + 1).expect("few restores"))
+    }
+
+    /// Returns the status that the cluster reports for `id`.
+    pub(crate) fn status(&self, id: u64) -> Status {
+        match self.stage.as_ref().filter(|stage| stage.id == id) {
+            Some(stage) if stage.is_approved => {
+                Status::Staging { next: (0..).find(|it| !stage.chunks.contains(it)).expect("few chunks") }
+            }
+            Some(_) => Status::Checking,
+            None => {
+                let mut kept = self.outcomes.iter().rev().take(OUTCOMES_KEPT);
+                kept.find(|(other, _)| *other == id).map_or(Status::Unknown, |(_, status)| status.clone())
+            }
+        }
+    }
+
+    /// Returns how the restore `id` has ended, even if the cluster has forgotten that.
+    pub(crate) fn outcome(&self, id: u64) -> Option<&Status> {
+        self.outcomes.iter().find(|(other, _)| *other == id).map(|(_, status)| status)
+    }
+
+    /// Returns the restores that have ended since the last call.
+    pub(crate) fn take_endings(&mut self) -> Vec<Ending> {
+        std::mem::take(&mut self.endings)
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        let Some(Stage { id, began, .. }) = self.stage.take() else { return };
+        self.outcomes.push((id, Status::Failed(failure.clone())));
+        self.endings.push(Ending::Failed { began, failure });
+    }
+}
+
+impl Reference {
+    /// Makes the reference expect a restore before any data.
+    #[must_use]
+    pub(crate) fn replacing_lost_cluster(self, is_needed: bool) -> Self {
+        Self { restores: Restores { is_needed, ..Restores::default() }, ..self }
+    }
+
+    /// Returns the data that a backup of the state after entry `at` must hold. Its revision must not be compacted.
+    pub(crate) fn contents(&self, at: LogIndex) -> Contents {
+        let (state, mut keys) = (self.state(at).clone(), Vec::new());
+        self.model.kv().visit(&everything(), state.revision, |kv| keys.push(kv.clone()));
+        let leases = state.ttls.iter().map(|(&id, &ttl)| Lease { id, ttl }).collect();
+        Contents { backup: Arc::new(Backup { keys, leases }), state }
+    }
+
+    /// Executes an authorized command of a restore.
+    pub(super) fn execute_restore(
+        &mut self,
+        now: Nanos,
+        command: Command,
+        at: LogIndex,
+    ) -> std::result::Result<Result<OperationResult>, Violation> {
+        let is_of_client = matches!(command, Command::Begin { .. } | Command::Stage { .. } | Command::Commit { .. });
+        if is_of_client && self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+            return Ok(Err(Error::Corrupt));
+        }
+        let restores = &mut self.restores;
+        let id = match command {
+            // Once the cluster has been restored, the flag must be harmless.
+            Command::Await => {
+                restores.is_awaited = restores.is_needed;
+                return Ok(Ok(OperationResult::Restore(Status::Unknown.into())));
+            }
+            Command::Begin { id, .. } if restores.status(id) == Status::Unknown => {
+                restores.fail(Failure::Superseded);
+                restores.stage =
+                    Some(Stage { id, began: now, touched: now, is_approved: false, chunks: BTreeSet::new() });
+                id
+            }
+            Command::Begin { id, .. }
+            | Command::Stage { id, .. }
+            | Command::Commit { id, .. }
+            | Command::End { id, .. }
+            | Command::Accept { id, .. }
+            | Command::Approve { id } => id,
+        };
+        if let Some(stage) = restores.stage.as_mut().filter(|stage| stage.id == id) {
+            stage.touched = if is_of_client { now } else { stage.touched };
+            match command {
+                Command::Approve { .. } => stage.is_approved = true,
+                Command::End { reason, .. } => restores.fail(reason),
+                _ if !stage.is_approved => {}
+                Command::Stage { sequence, .. } => _ = stage.chunks.insert(sequence),
+                Command::Commit { chunks, .. } if !stage.chunks.iter().copied().eq(0..chunks) => {
+                    restores.fail(Failure::Invalid(String::new()));
+                }
+                Command::Commit { revision, replaces_users, .. } => {
+                    self.commit(now, id, (revision, replaces_users), at)?
+                }
+                _ => {}
+            }
+        }
+        Ok(Ok(OperationResult::Restore(self.restores.status(id).into())))
+    }
+
+    /// Replaces the data with the backup of command `id`, at revision `lowest` or above.
+    fn commit(
+        &mut self,
+        now: Nanos,
+        id: u64,
+        (lowest, replaces_users): (Revision, bool),
+        at: LogIndex,
+    ) -> std::result::Result<(), Violation> {
+        let Some(contents) = self.restores.contents.remove(&id) else {
+            return Err(Oracle::Restore.violation(format!("entry {at} commits restore {id:x} again")));
+        };
+        let (Contents { backup, state }, before) = (&*contents, self.model.revision());
+        if std::mem::take(&mut self.restores.is_needed) {
+            if before != Revision(1) || !self.leases.is_empty() || self.monitor.changes > 0 {
+                return Err(Oracle::Restore.violation("a cluster has stored data while it awaited a restore"));
+            }
+            (self.restores.first, self.restores.is_awaited) = (Some(at), false);
+        }
+        let newest = backup.keys.iter().map(|kv| kv.mod_revision).max().unwrap_or(Revision(1));
+        let revision = lowest.max(Revision(before.0 + 2)).max(newest.next());
+        self.model.restore(backup, revision);
+        self.committed_at = Sequence::new(revision.0.unsigned_abs());
+        self.record_restored_usage();
+
+        let old_leases = std::mem::replace(&mut self.leases, Arc::clone(&state.leases));
+        self.ttls = Arc::clone(&state.ttls);
+        self.lifetimes.restart(now, &backup.leases);
+        self.limits = Arc::clone(&state.limits);
+        self.v2.restore(&state.v2);
+        Arc::make_mut(&mut self.alarms).retain(|alarm| alarm.kind != AlarmKind::NoSpace);
+        let replaced_users = replaces_users || !self.monitor.enabled;
+        if replaced_users {
+            let changes = self.monitor.changes.max(state.monitor.changes) + 1;
+            self.monitor = quorate_jepsen::auth::Monitor { changes, ..(*state.monitor).clone() };
+            self.passwords = Arc::clone(&state.passwords);
+            self.close(at, |_| true);
+        }
+
+        let (restores, backup) = (&mut self.restores, Arc::clone(backup));
+        restores.stage = None;
+        restores.outcomes.push((id, Status::Done { revision, replaced_users }));
+        restores.endings.push(Ending::Restored(Restored { index: at, before, revision, backup, old_leases }));
+        Ok(())
+    }
+}
+
+/// Whether two results of a command are equal. The model does not know why a backup is invalid.
+pub(super) fn is_same_status(given: &Status, expected: &Status) -> bool {
+    matches!((given, expected), (Status::Failed(Failure::Invalid(_)), Status::Failed(Failure::Invalid(_))))
+        || given == expected
+}

@@ -1,0 +1,121 @@
+//! `restore`: checks the course of online restores. `reference/restores.rs` has the model of their commands and effects.
+//! - A reply shows a status that the log had during the call.
+//! - A restore fails for lack of room only if room is limited, and expires only after its client has had time.
+//! - A restore that its client has abandoned ends, and a healed cluster that awaits a restore accepts one.
+//!
+//! All other oracles learn of a restore when its commit is committed, and treat it as one operation.
+
+use quorate_api::quorate::restore::v1::{Phase, RestoreResponse};
+use quorate_core::restore::{Failure, Status};
+
+use super::members::MEMBERS;
+use super::reference::restores::{Ending, Restores};
+use super::{Oracle, Oracles, Verdict, Violation};
+use crate::devices::time::Nanos;
+use crate::env::Env;
+use crate::env::situations::Situation;
+
+/// The manual's time after which a leader discards an abandoned restore, in election timeouts.
+const IDLE_TIMEOUTS: u64 = 60;
+
+/// Returns the position of a status in the life of a restore.
+fn rank(status: &Status) -> (Phase, u64) {
+    match *status {
+        Status::Unknown => (Phase::Unknown, 0),
+        Status::Checking => (Phase::Checking, 0),
+        Status::Staging { next } => (Phase::Staging, next),
+        Status::Done { .. } => (Phase::Done, 0),
+        Status::Failed(_) => (Phase::Failed, 0),
+    }
+}
+
+impl Oracles {
+    /// Returns the model of the restores, which is a part of the reference.
+    pub(crate) fn restores(&mut self) -> &mut Restores {
+        &mut self.reference.as_mut().expect("a run with restores has a reference").restores
+    }
+
+    /// Whether the cluster replaces a lost one, and no restore has been committed.
+    pub(crate) fn awaits_restore(&self) -> bool {
+        self.reference.as_ref().is_some_and(|reference| reference.restores.is_needed())
+    }
+
+    /// Whether `member` serves backups, and the reference can still tell what they must hold.
+    pub(crate) fn may_save_backup(&self, env: &Env, member: usize) -> bool {
+        let (Some(process), Some(reference)) = (&env.machines[member].process, &self.reference) else { return false };
+        let serves = process.accepts_streams() && !process.is_learner() && !self.awaits_restore();
+        let is_sound = !env.is_diverged(member) && !env.is_state_lost(member) && !process.replica().is_diverged();
+        let view = &process.published().view;
+        serves && is_sound && !view.is_unloaded() && view.revision() >= reference.model().compacted()
+    }
+
+    /// Returns a member that [may save a backup](Self::may_save_backup).
+    pub(crate) fn backup_source(&self, env: &Env) -> Option<usize> {
+        (0..env.machines.len()).find(|member| self.may_save_backup(env, *member))
+    }
+
+    /// Checks a reply about the restore `id`, whose status in the log was `before` when the call was sent.
+    pub(crate) fn check_restore_reply(&mut self, id: u64, before: &Status, reply: &RestoreResponse) -> Verdict {
+        let (shown, after) = ((reply.phase(), reply.next_sequence), self.restores().status(id));
+        let is_right = match (shown.0, self.restores().outcome(id)) {
+            (Phase::Done, Some(Status::Done { revision, replaced_users })) => {
+                (reply.revision, reply.replaced_users) == (revision.0, *replaced_users)
+            }
+            (Phase::Failed, Some(Status::Failed(_))) => true,
+            (Phase::Done | Phase::Failed, _) => false,
+            (Phase::Unknown, _) => *before == Status::Unknown || after == Status::Unknown,
+            (_, outcome) => rank(before) <= shown && shown <= rank(outcome.unwrap_or(&after)),
+        };
+        if is_right {
+            return Ok(());
+        }
+        Err(Oracle::Restore
+            .violation(format!("restore {id:x} went from {before:?} to {after:?}, but a client got {reply:?}")))
+    }
+
+    /// Checks the restores that the latest entries have ended, and passes those that have replaced the data to the other oracles.
+    pub(super) fn check_ended_restores(&mut self, env: &mut Env, now: Nanos) -> Verdict {
+        for ending in self.restores().take_endings() {
+            match ending {
+                Ending::Restored(restored) => {
+                    env.situations.note(Situation::Restore);
+                    self.leases.observe_restore(now, &restored);
+                    self.history.record_restore(now, MEMBERS, restored);
+                }
+                Ending::Failed { began, failure } => {
+                    let is_justified = match failure {
+                        Failure::Disk { .. } => env.setup.small_disks.is_some(),
+                        Failure::Memory { .. } => env.measures_indexes,
+                        // The margin covers a leader's clock that runs fast.
+                        Failure::Expired => now >= began + IDLE_TIMEOUTS * env.setup.knobs.election * 3 / 4,
+                        Failure::Aborted | Failure::Superseded | Failure::Invalid(_) => true,
+                    };
+                    if !is_justified {
+                        let text = format!("the restore that began at {began} fails without a cause: {failure}");
+                        self.suspicions.raise(Oracle::Restore.suspicion(text))?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the cluster has got the restore that it awaited, if any. It has had no faults `since` that time.
+    pub(crate) fn check_restored_in_time(&self, env: &Env, since: Nanos, now: Nanos) -> Result<bool, Violation> {
+        // The operator may have to repeat a command that had begun before.
+        if self.awaits_restore() && now > self.deadline(env, since) + 2 * env.stall_timeout {
+            return Err(Oracle::Restore.suspicion("a healed cluster that awaits a restore does not accept one"));
+        }
+        Ok(!self.awaits_restore())
+    }
+
+    /// Returns whether no restore is in progress. The cluster has had no faults `since` that time, and no command runs.
+    pub(crate) fn check_stage_ended(&self, env: &Env, since: Nanos, now: Nanos) -> Result<bool, Violation> {
+        let Some(touched) = self.reference.as_ref().and_then(|it| it.restores.touched()) else { return Ok(true) };
+        // A new leader waits anew.
+        if now > self.deadline(env, since.max(touched)) + 3 * IDLE_TIMEOUTS * env.setup.knobs.election {
+            return Err(Oracle::Restore.suspicion(format!("a restore that was abandoned at {touched} does not end")));
+        }
+        Ok(false)
+    }
+}
