@@ -84,12 +84,12 @@ def check_settings(admin: Machine, members: list[Machine]) -> None:
 
 
 def check_member_lists(admin: Machine, members: list[Machine]) -> None:
-    """Checks that the context and Prometheus know the current members, and that a founder's outdated list is harmless."""
+    """Checks that the context and Prometheus know the members, and that a founder's outdated list is harmless."""
     current = {f"{MEMBERS[member.name]}:2379" for member in members}
     endpoints = json.loads(on(admin, "quoratectl context show -w json"))["settings"]["endpoints"]
     assert {endpoint.removeprefix("https://") for endpoint in endpoints} == current, endpoints
-    query = "promtool query instant http://localhost:9090 up"
-    wait("Prometheus scrapes the members", lambda: set(re.findall(r'instance="(.*?)"', on(admin, query))) == current, pause=2)
+    query, instance = "promtool query instant http://localhost:9090 up", re.compile('instance="(.*?)"')
+    wait("Prometheus scrapes the members", lambda: set(instance.findall(on(admin, query))) == current, pause=2)
     on(members[2], "systemctl stop quorate; rm -r /var/lib/quorate/member; timeout 60 systemctl start quorate")
 
 
