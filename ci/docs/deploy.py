@@ -88,7 +88,8 @@ def check_member_lists(admin: Machine, members: list[Machine]) -> None:
     current = {f"{MEMBERS[member.name]}:2379" for member in members}
     endpoints = json.loads(on(admin, "quoratectl context show -w json"))["settings"]["endpoints"]
     assert {endpoint.removeprefix("https://") for endpoint in endpoints} == current, endpoints
-    query, instance = "promtool query instant http://localhost:9090 up", re.compile('instance="(.*?)"')
+    query = """promtool query instant http://localhost:9090 'up{job="quorate"}'"""
+    instance = re.compile('instance="(.*?)"')
     wait("Prometheus scrapes the members", lambda: set(instance.findall(on(admin, query))) == current, pause=2)
     on(members[2], "systemctl stop quorate; rm -r /var/lib/quorate/member; timeout 60 systemctl start quorate")
 
