@@ -102,11 +102,15 @@ fn an_initial_member_that_has_run_alone() {
 fn an_added_member() {
     Site::new()
         .healthy(1, "")
+        // A member that starts before it is added prepares a cluster of its own.
+        .start(&[1], 2, "")
+        .until("--endpoints=$c1 --dial-timeout=500ms doctor -w json", &["another cluster"])
+        .kill(&[1])
         .run("member add m1 --learner --peer-urls=http://$p1")
         .names("$c0", "was added but has never started", "start the member, or remove it")
         .start(&[1], 2, "")
         .names("$c0", "belongs to another cluster", "--initial-cluster-state=existing")
-        .start(&[1], 2, "--initial-cluster-state=existing --data-dir=$dir/new")
+        .start(&[1], 2, "--data-dir=$dir/new")
         .until("--endpoints=$c0 status", &["is healthy: 2 of 2"])
         .names("$c1", "is a learner", "the endpoint of a voter");
 }
