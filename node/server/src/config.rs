@@ -29,6 +29,7 @@ use std::time::Duration;
 use quorate_core::replica::AutoCompaction;
 use quorate_core::{ClusterId, NodeId};
 use quorate_etcd::initial_cluster::InitialMember;
+use quorate_member::peer::applicant::Joined;
 use quorate_member::url::Url;
 use quorate_member::wire::Limits;
 
@@ -122,7 +123,7 @@ pub struct MemberConfig {
     /// Whether the start has found that the cluster exists, although `state` calls it new. No flag sets this.
     pub(crate) rejoins: bool,
     /// The running cluster that has a record of this member, although `state` calls the cluster new. No flag sets this.
-    pub(crate) running: Option<crate::peer::join::Joined>,
+    pub(crate) running: Option<Joined>,
     /// The rank of this member as a leader.
     pub(crate) leader_priority: u64,
     /// Whether this member restarts as a one-member cluster with its data. (etcd: `--force-new-cluster`)

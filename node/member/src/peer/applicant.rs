@@ -8,7 +8,46 @@
 //! - A peer that lags may report a member that has since been removed. IDs are never used again, so the cluster refuses that ID.
 
 use quorate_api::quorate::peer::v1 as pb;
-use quorate_core::NodeId;
+use quorate_core::{ClusterId, NodeId};
+
+use super::inquiry;
+use crate::url::Url;
+
+/// The membership that a running cluster reports to a starting member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Joined {
+    /// The cluster ID.
+    pub cluster: ClusterId,
+    /// This member's ID, which it was given when it was added.
+    pub member: NodeId,
+    /// The IDs and peer URLs of the other members.
+    pub others: Vec<(NodeId, Vec<Url>)>,
+    /// The voters, including this member unless it is a learner.
+    pub voters: Vec<NodeId>,
+    /// The voters of each active configuration, or `None` if the responding member does not know them.
+    pub active_configs: Option<Vec<Vec<NodeId>>>,
+}
+
+impl Joined {
+    /// Returns the membership in `answer`, as `member` sees it.
+    #[must_use]
+    pub fn new(answer: &pb::MembersResponse, member: NodeId) -> Self {
+        let others = answer.members.iter().filter(|other| other.id != member.0);
+        Self {
+            cluster: ClusterId(answer.cluster_id),
+            member,
+            others: others.map(|other| (NodeId(other.id), peer_urls(other))).collect(),
+            voters: inquiry::voters(answer),
+            active_configs: inquiry::active_configs(answer),
+        }
+    }
+}
+
+/// Returns the valid peer URLs in a member's record.
+#[must_use]
+pub fn peer_urls(record: &pb::Member) -> Vec<Url> {
+    record.peer_urls.iter().filter_map(|url| url.parse().ok()).collect()
+}
 
 /// Why the answers of the peers do not identify the process.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +109,12 @@ impl Found<'_> {
         let mut ids = members.iter().map(|member| &member.id).chain(removed);
         let has_same_token = ids.any(|id| initial.contains(&NodeId(*id)));
         !active_configs.is_empty() && (has_same_token || self.record.name.is_empty())
+    }
+
+    /// Returns the membership with which the process starts.
+    #[must_use]
+    pub fn joined(self) -> Joined {
+        Joined::new(self.answer, NodeId(self.record.id))
     }
 
     fn ids(&self) -> (u64, u64) {

@@ -14,6 +14,7 @@ use super::route::default_host;
 use crate::config::{CommandLine, MemberConfig};
 use crate::peer::discovery::srv::{self, SrvError};
 use crate::peer::discovery::{Discovery, RegistryError};
+use crate::peer::join::Applicant;
 use crate::peer::names;
 
 impl CommandLine {
@@ -37,6 +38,12 @@ impl CommandLine {
 }
 
 impl MemberConfig {
+    /// Returns the flags that identify this member to a running cluster.
+    pub(crate) fn applicant(&self) -> Applicant<'_> {
+        let Self { name, advertise_peer_urls, initial_cluster, member, .. } = self;
+        Applicant { name, advertise_peer_urls, initial_cluster, member: *member }
+    }
+
     /// Returns whether the data directory already contains a member.
     pub(crate) fn is_initialized(&self) -> bool {
         holds_member(&self.data_dir, self.wal_dir.as_deref())

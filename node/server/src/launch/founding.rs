@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_member::peer::applicant::Joined;
 use quorate_storage::datadir::DataDirError;
 use quorate_storage::misplaced;
 use quorate_tls::Connector;
@@ -10,7 +11,7 @@ use tracing::info;
 
 use crate::config::{ClusterState, MemberConfig};
 use crate::peer::etcd::survey::{Surveyor, has_url};
-use crate::peer::join::{self, Joined};
+use crate::peer::join;
 
 /// The timeout of a request to another member. It is short, because a machine that is down delays the start by it.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,7 +44,7 @@ pub(super) async fn running_cluster(config: &MemberConfig, connector: &Connector
     if config.state != ClusterState::New || config.forces_new_cluster || config.is_initialized() {
         return None;
     }
-    let joined = join::running_cluster(config, connector).await?;
+    let joined = join::running_cluster(config.applicant(), connector).await?;
     info!(cluster_id = format!("{:x}", joined.cluster.0), "the cluster is already running, so this member joins it");
     Some(joined)
 }

@@ -15,6 +15,7 @@ use quorate_etcd::adapter::{self, Adapter};
 use quorate_etcd::etcd_dir::{Unsupported, incarnation};
 use quorate_etcd::peer::{ConversionWait, Decision, Majority, Obstacle, Survey};
 use quorate_member::boot::{BootError, create_log_of};
+use quorate_member::peer::applicant::Joined;
 use quorate_member::url::Url;
 use quorate_member::wal::{self, WalError};
 use quorate_storage::conversion::{self, ConversionError};
@@ -27,7 +28,7 @@ use super::LaunchError;
 use crate::config::{ClusterState, MemberConfig};
 use crate::migration::Stage;
 use crate::peer::etcd::survey::{Surveyor, Witness, has_url, survey_without_leader};
-use crate::peer::join::{self, Joined};
+use crate::peer::join;
 
 /// The beginning of the error of a member that was added to an etcd cluster, but must not join it.
 pub(crate) const JOIN_REFUSED: &str = "refusing to join the running etcd cluster";
@@ -183,7 +184,7 @@ pub(super) async fn find_record(config: &MemberConfig, connector: &Connector) ->
     let (mut found, mut refusal) = (None, None);
     // A witness may lag. It then lacks the record, or still has the one of a removed member with the same URLs.
     for witness in &witnesses {
-        match join::match_records(witness.cluster, &witness.members, config).await {
+        match join::match_records(witness.cluster, &witness.members, config.applicant()).await {
             Ok(joined) => {
                 let mut records = witnesses.iter().flat_map(|witness| &witness.members);
                 if !records.any(|record| record.id == joined.member && !record.name.is_empty()) {

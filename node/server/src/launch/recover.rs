@@ -11,6 +11,7 @@ use quorate_core::{BootId, Incarnation, Instant, LogIndex, NodeId, raft, replica
 use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::boot::{self, BootError, BootOptions, BootResult, Conflict, StartEvent, StartOptions, Started};
 use quorate_member::lifecycle::admission_timeout;
+use quorate_member::peer::applicant::Joined;
 use quorate_member::sizing::Sizes;
 use quorate_member::url::Url;
 use quorate_member::{applier, wal};
@@ -25,7 +26,7 @@ use tracing::{info, warn};
 
 use super::{LaunchError, initial_members, texts};
 use crate::config::{ClusterState, MemberConfig, sizes};
-use crate::peer::join::{self, Joined};
+use crate::peer::join;
 
 /// Fills the ID in the start options if the flags do not determine it. The member then uses the ID in its log.
 const ID_FROM_LOG: NodeId = NodeId(0);
@@ -221,7 +222,7 @@ async fn join_without_log(
 
 /// Asks the running cluster which of its members this one is.
 async fn ask_identity(config: &MemberConfig, connector: &Connector) -> Result<Joined, LaunchError> {
-    join::join(config, connector).await.map_err(LaunchError::Join)
+    join::join(config.applicant(), connector).await.map_err(LaunchError::Join)
 }
 
 /// Asks the running cluster for its active configurations, for a member whose log or applied state cannot be used. The

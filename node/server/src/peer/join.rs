@@ -12,7 +12,7 @@ use quorate_core::request::Member;
 use quorate_core::{ClusterId, NodeId};
 use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::boot::is_sound_quorum;
-use quorate_member::peer::applicant::{self, Found, Mismatch};
+use quorate_member::peer::applicant::{self, Found, Joined, Mismatch, peer_urls};
 use quorate_member::peer::inquiry;
 use quorate_member::url::Url;
 use quorate_tls::Connector;
@@ -21,7 +21,6 @@ use tokio::time::{Instant, timeout_at};
 use super::dial::{chain, open_channel};
 use super::names::{NEW_MEMBER_TIMEOUT, Resolved};
 use super::{ANSWER_TIMEOUT, in_time};
-use crate::config::MemberConfig;
 
 /// The metadata in the reply to `Members` that holds the logical size of the store.
 const STORE_BYTES: &str = "quorate-store-bytes";
@@ -30,37 +29,14 @@ const LATE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member of a new cluster waits for a peer that runs already. A machine that is down delays the start by it.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The membership that a running cluster reports to a starting member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joined {
-    /// The cluster ID.
-    pub cluster: ClusterId,
-    /// This member's ID, which it was given when it was added.
-    pub member: NodeId,
-    /// The IDs and peer URLs of the other members.
-    pub others: Vec<(NodeId, Vec<Url>)>,
-    /// The voters, including this member unless it is a learner.
-    pub voters: Vec<NodeId>,
-    /// The voters of each active configuration, or `None` if the responding member does not know them.
-    pub active_configs: Option<Vec<Vec<NodeId>>>,
-}
-
-impl Joined {
-    /// Returns the membership in `answer`, as `member` sees it.
-    fn new(answer: &pb::MembersResponse, member: NodeId) -> Self {
-        let others = answer.members.iter().filter(|other| other.id != member.0);
-        Self {
-            cluster: ClusterId(answer.cluster_id),
-            member,
-            others: others.map(|other| (NodeId(other.id), peer_urls(other))).collect(),
-            voters: inquiry::voters(answer),
-            active_configs: inquiry::active_configs(answer),
-        }
-    }
-
-    fn of_found(found: Found<'_>) -> Self {
-        Self::new(found.answer, NodeId(found.record.id))
-    }
+/// The flags with which a member without a log finds its place in a running cluster.
+#[derive(Clone, Copy)]
+pub(crate) struct Applicant<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) advertise_peer_urls: &'a [Url],
+    pub(crate) initial_cluster: &'a [InitialMember],
+    /// The member's ID in `initial_cluster`, if that lists its name with its peer URLs.
+    pub(crate) member: Option<NodeId>,
 }
 
 /// Why the other members did not provide a usable answer.
@@ -84,18 +60,18 @@ pub(crate) enum JoinError {
 ///
 /// # Errors
 /// No peer answers, or the answers do not identify this member.
-pub(crate) async fn join(config: &MemberConfig, connector: &Connector) -> Result<Joined, String> {
-    let (answers, failures) = ask_peers(config, connector, None).await;
+pub(crate) async fn join(applicant: Applicant<'_>, connector: &Connector) -> Result<Joined, String> {
+    let (answers, failures) = ask_peers(applicant, connector, None).await;
     failures.iter().for_each(|(url, error)| log_failure(url, error));
-    identify(&answers, config, NEW_MEMBER_TIMEOUT).await.map(Joined::of_found).map_err(|error| error.to_string())
+    identify(&answers, applicant, NEW_MEMBER_TIMEOUT).await.map(Found::joined).map_err(|error| error.to_string())
 }
 
 /// Returns the running cluster that this member must join, although its flags describe a new cluster.
-pub(crate) async fn running_cluster(config: &MemberConfig, connector: &Connector) -> Option<Joined> {
-    let (answers, _) = ask_peers(config, connector, Some(Instant::now() + FIRST_START_TIMEOUT)).await;
-    let found = identify(&answers, config, FIRST_START_TIMEOUT).await.ok()?;
-    let initial = Vec::from_iter(config.initial_cluster.iter().map(|member| member.id));
-    found.overrides_new_cluster(&initial).then(|| Joined::of_found(found))
+pub(crate) async fn running_cluster(applicant: Applicant<'_>, connector: &Connector) -> Option<Joined> {
+    let (answers, _) = ask_peers(applicant, connector, Some(Instant::now() + FIRST_START_TIMEOUT)).await;
+    let found = identify(&answers, applicant, FIRST_START_TIMEOUT).await.ok()?;
+    let initial = Vec::from_iter(applicant.initial_cluster.iter().map(|member| member.id));
+    found.overrides_new_cluster(&initial).then(|| found.joined())
 }
 
 /// Asks the other members in turn for the active configurations, for a member that already knows its own ID.
@@ -157,13 +133,13 @@ pub(crate) async fn has_quorum_without(
 /// Asks the peers in `--initial-cluster` in parallel, and also the members that their answers list. Returns the answers and
 /// the failures that have arrived by `deadline`, or within [`LATE_ANSWER_TIMEOUT`] of the first answer.
 async fn ask_peers(
-    config: &MemberConfig,
+    applicant: Applicant<'_>,
     connector: &Connector,
     mut deadline: Option<Instant>,
 ) -> (Vec<pb::MembersResponse>, Vec<(Url, JoinError)>) {
     let (mut answers, mut failures, mut pending) = (Vec::new(), Vec::new(), FuturesUnordered::new());
-    let mut asked: BTreeSet<Url> = own_urls(config).into_iter().flatten().cloned().collect();
-    let others = config.initial_cluster.iter().filter(|member| member.name != config.name);
+    let mut asked: BTreeSet<Url> = own_urls(applicant).into_iter().flatten().cloned().collect();
+    let others = applicant.initial_cluster.iter().filter(|member| member.name != applicant.name);
     let mut urls: Vec<Url> = others.flat_map(|member| member.peer_urls.clone()).collect();
     loop {
         for url in urls.drain(..).filter(|url| asked.insert(url.clone())) {
@@ -250,11 +226,11 @@ async fn ask_with_metadata(
 pub(crate) async fn match_records(
     cluster: ClusterId,
     members: &[Member],
-    config: &MemberConfig,
+    applicant: Applicant<'_>,
 ) -> Result<Joined, JoinError> {
     let members = members.iter().map(inquiry::record).collect();
     let answer = pb::MembersResponse { cluster_id: cluster.0, members, ..pb::MembersResponse::default() };
-    identify(&[answer], config, NEW_MEMBER_TIMEOUT).await.map(Joined::of_found)
+    identify(&[answer], applicant, NEW_MEMBER_TIMEOUT).await.map(Found::joined)
 }
 
 /// Finds this member's record in `answers`. A host name matches the addresses that it resolves to within `timeout`.
@@ -262,38 +238,34 @@ pub(crate) async fn match_records(
 /// Differs from etcd, which also requires that `--initial-cluster` lists exactly the other members.
 async fn identify<'a>(
     answers: &'a [pb::MembersResponse],
-    config: &MemberConfig,
+    applicant: Applicant<'_>,
     timeout: Duration,
 ) -> Result<Found<'a>, JoinError> {
     let first = answers.first().ok_or(JoinError::NoAnswer)?;
     // A member may change its name if `--initial-cluster` confirms that the name belongs to its URLs.
-    let name = config.member.is_none().then_some(config.name.as_str());
+    let name = applicant.member.is_none().then_some(applicant.name);
     let find = |addresses: &Resolved| {
         applicant::find(answers, name, |record| {
-            own_urls(config).iter().any(|own| addresses.are_equal(own, &peer_urls(record)))
+            own_urls(applicant).iter().any(|own| addresses.are_equal(own, &peer_urls(record)))
         })
     };
     // Exact matches come first, because they need no DNS, and several names may resolve to the same address.
     let mut found = find(&Resolved::default());
     if found == Err(Mismatch::NotAMember) {
         let theirs: BTreeSet<Url> = answers.iter().flat_map(|answer| &answer.members).flat_map(peer_urls).collect();
-        found = find(&Resolved::differences(&config.advertise_peer_urls, &Vec::from_iter(theirs), timeout).await);
+        found = find(&Resolved::differences(applicant.advertise_peer_urls, &Vec::from_iter(theirs), timeout).await);
     }
     found.map_err(|why| {
-        let urls = Vec::from_iter(config.advertise_peer_urls.iter().map(Url::to_string)).join(",");
+        let urls = Vec::from_iter(applicant.advertise_peer_urls.iter().map(Url::to_string)).join(",");
         let members = first.members.iter().flat_map(|it| it.peer_urls.iter().map(|url| format!("{}={url}", it.name)));
         JoinError::Mismatch { urls, why, members: Vec::from_iter(members).join(",") }
     })
 }
 
 /// Returns the advertised peer URLs, and their spelling in `--initial-cluster` if that has the same addresses.
-fn own_urls(config: &MemberConfig) -> Vec<&[Url]> {
-    let listed = config.initial_cluster.iter().filter(|member| Some(member.id) == config.member);
-    listed.map(|member| &member.peer_urls[..]).chain([&config.advertise_peer_urls[..]]).collect()
-}
-
-fn peer_urls(record: &pb::Member) -> Vec<Url> {
-    record.peer_urls.iter().filter_map(|url| url.parse().ok()).collect()
+fn own_urls(applicant: Applicant<'_>) -> Vec<&[Url]> {
+    let listed = applicant.initial_cluster.iter().filter(|member| Some(member.id) == applicant.member);
+    listed.map(|member| &member.peer_urls[..]).chain([applicant.advertise_peer_urls]).collect()
 }
 
 #[cfg(test)]
@@ -319,7 +291,8 @@ mod tests {
             is_learner: false,
         };
         let members = Vec::from_iter(hosts.iter().zip(1..).map(member));
-        let joined = match_records(ClusterId(0xc1), &members, &config).await.map_err(|error| error.to_string())?;
+        let joined =
+            match_records(ClusterId(0xc1), &members, config.applicant()).await.map_err(|error| error.to_string())?;
         assert_eq!((joined.cluster, joined.others.len()), (ClusterId(0xc1), hosts.len() - 1));
         Ok(joined.member.0)
     }
