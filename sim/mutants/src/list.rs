@@ -8,7 +8,7 @@ use crate::tables::{DIRECTORY, Entry};
 use crate::{Error, Tables, files, workspace_root};
 
 /// The first letters of mutant IDs, in the order of the enum. Within an area, mutants are ordered by number.
-const AREAS: &str = "RPAWHKLUJOQFMVBC";
+const AREAS: &str = "RPAWHKLUJOQFMVBCN";
 
 /// Writes the list of all mutants to `list.rs` in `OUT_DIR`. Call this from a build script.
 ///
