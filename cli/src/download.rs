@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::SnapshotResponse;
-use quorate_etcd::snapshot::{EtcdFile, FileStatus, has_checksum, status as read};
+use quorate_etcd::snapshot::{EtcdFile, checked_revision, has_checksum};
 use quorate_storage::file_disk::sync_dir;
 use quorate_storage::snapshot_file::{DiskFile, FileError};
 use quorate_system::private;
@@ -138,7 +138,7 @@ impl<'a> Draft<'a> {
     pub(crate) async fn verify(&self, revision: Option<i64>) -> Result<(), DownloadError> {
         let path = self.share()?;
         // A new store has revision 1, which its file does not record.
-        let found = tokio::task::spawn_blocking(move || check_file(&path)).await??.revision.max(1);
+        let found = tokio::task::spawn_blocking(move || check_file(&path)).await??.max(1);
         match revision {
             Some(expected) if found < expected => Err(DownloadError::Outdated { found, expected }),
             _ => Ok(()),
@@ -176,15 +176,15 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// Verifies the checksum of a snapshot file, and reads every key and value in it.
-pub(crate) fn check_file(path: &Path) -> Result<FileStatus, VerifyError> {
+/// Verifies the checksum of a snapshot file, and reads every key and value in it. Returns its revision.
+pub(crate) fn check_file(path: &Path) -> Result<i64, VerifyError> {
     let file = DiskFile::open_checked(path).map_err(|error| match error {
         // The expected and actual checksums would not help the user.
         FileError::Checksum { .. } => VerifyError::WrongChecksum,
         FileError::Unchecked => VerifyError::NoChecksum,
         error => VerifyError::Open(error.into()),
     })?;
-    read(file).map_err(|error| VerifyError::Corrupt(error.into()))
+    checked_revision(file).map_err(|error| VerifyError::Corrupt(error.into()))
 }
 
 /// Writes the stream to `file`. Returns the version of the server's storage, if it names one. Without a `pace`, the

@@ -39,7 +39,7 @@ pub use hash::HashError;
 pub use import::{EtcdFile, SnapshotError};
 pub use lineage::Discontinuity;
 pub use migration::{STORAGE_VERSION_MAX, STORAGE_VERSION_MIN, StorageVersion};
-pub use status::{FileStatus, status};
+pub use status::{FileStatus, checked_revision, status};
 
 use quorate_core::Revision;
 

@@ -30,10 +30,25 @@ pub struct FileStatus {
 /// # Errors
 /// The file is damaged or is not a snapshot.
 pub fn status<S: Source>(source: S) -> Result<FileStatus, SnapshotError> {
+    let mut keys = HashSet::<Box<[u8]>>::new();
+    let status = read(source, |key, deleted| _ = if deleted { keys.remove(key) } else { keys.insert(key.into()) })?;
+    Ok(FileStatus { keys: keys.len() as u64, ..status })
+}
+
+/// Reads the whole file as [`status`] does, but needs no memory for its keys. Returns [`FileStatus::revision`].
+///
+/// # Errors
+/// The file is damaged or is not a snapshot.
+pub fn checked_revision<S: Source>(source: S) -> Result<i64, SnapshotError> {
+    Ok(read(source, |_, _| {})?.revision)
+}
+
+/// Returns the statistics without the number of keys. Calls `visit` with the key of each change, and whether it was deleted.
+fn read<S: Source>(source: S, mut visit: impl FnMut(&[u8], bool)) -> Result<FileStatus, SnapshotError> {
     let reader = Reader::open(source)?;
     let mut floor = Revision(0);
     let mut digest = Crc32c::default();
-    let (mut keys, mut revision, mut version) = (HashSet::<Box<[u8]>>::new(), 0, String::new());
+    let (mut revision, mut version) = (0, String::new());
     for (name, bucket) in reader.buckets()? {
         digest.update(&name);
         let mut cursor = reader.walk(&bucket);
@@ -54,13 +69,9 @@ pub fn status<S: Source>(source: S) -> Result<FileStatus, SnapshotError> {
             let (main, _, deleted) = parse_revision_key(&key).ok_or_else(|| malformed("not a revision"))?;
             revision = main.0;
             let kv = mvccpb::KeyValue::decode(value).map_err(|error| malformed(&error.to_string()))?;
-            if deleted {
-                keys.remove(&kv.key[..]);
-            } else {
-                keys.insert(kv.key[..].into());
-            }
+            visit(&kv.key, deleted);
         }
     }
     let (revision, bytes) = (revision.max(floor.0), reader.bytes_used());
-    Ok(FileStatus { hash: digest.finalize(), revision, keys: keys.len() as u64, bytes, version })
+    Ok(FileStatus { hash: digest.finalize(), revision, keys: 0, bytes, version })
 }
