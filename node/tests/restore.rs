@@ -161,6 +161,7 @@ async fn a_backup_that_exceeds_the_quota_the_disk_or_the_memory_is_refused() {
     const HUGE: u64 = 1 << 55;
     let folder = tempfile::tempdir().unwrap();
     let nodes = started(&folder, 1, &[&format!("--quota-backend-bytes={}", 2 * HUGE)]);
+    assert_eq!(begin(&nodes[0], 0, Size { bytes: 0, index_bytes: 0 }).await.unwrap_err().code(), Code::InvalidArgument);
     let refusal = begin(&nodes[0], 1, Size { bytes: 2 * HUGE, index_bytes: 0 }).await.unwrap_err();
     assert!(refusal.code() == Code::ResourceExhausted && refusal.message().contains("quota"), "{refusal}");
     for (id, bytes, index_bytes, text) in [(2, HUGE, 0, "free disk space"), (3, 0, HUGE, "of memory")] {

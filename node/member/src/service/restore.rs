@@ -58,6 +58,10 @@ impl Step for BeginRestoreRequest {
     const PATH: &'static str = "/quorate.restore.v1.Restore/BeginRestore";
 
     fn command(self, state: &ServerState<'_>) -> Result<Command, Status> {
+        // Otherwise two empty requests would replace the data with an empty backup.
+        if self.id == 0 {
+            return Err(Status::new(Code::InvalidArgument, "a restore needs a random ID other than 0"));
+        }
         check_level(state)?;
         if let Some(quota) = state.settings.quota_bytes.filter(|quota| self.bytes >= *quota) {
             let text = format!(
