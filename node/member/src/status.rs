@@ -219,6 +219,11 @@ mod tests {
         (Error::TooManyLearners, 9, "etcdserver: too many learner members in cluster"),
         (Error::Unhealthy, 14, "etcdserver: unhealthy cluster"),
         (Error::FeatureLevelTooLow, 9, "etcdserver: not supported until all members of the cluster are upgraded"),
+        (
+            Error::AwaitsRestore,
+            14,
+            "the cluster awaits a restore, and serves no data until `quoratectl restore` has run",
+        ),
     ];
 
     #[test]
