@@ -56,7 +56,7 @@ async fn act(node: &Node, action: AlarmAction, member_id: u64, alarm: pb::AlarmT
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_store_refuses_writes_until_the_alarm_is_disarmed() {
+async fn a_full_store_refuses_writes_until_it_has_room_again() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 3, &[("--quota-backend-bytes", "20000")]);
     let no_space = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
