@@ -95,7 +95,8 @@ fn narrow(number: u64) -> u32 {
 
 /// The number of elements in a chunk, and of chunks in a chunk of the next level. An append copies at most one chunk
 /// per level.
-const CHUNK: usize = 32;
+const CHUNK: usize = 1 << CHUNK_BITS;
+const CHUNK_BITS: u32 = 5;
 /// The allocation for the elements of a chunk and its reference counts. The allocator's next size is 25% larger.
 const CHUNK_BYTES: usize = 1024;
 const _: () = assert!(CHUNK * size_of::<Element>() + 2 * size_of::<usize>() <= CHUNK_BYTES);
@@ -315,24 +316,25 @@ impl Rest {
     }
 
     fn get(&self, mut distance: usize) -> Option<&Element> {
-        let mut size = CHUNK;
+        let mut bits = CHUNK_BITS;
         for level in &self.levels {
-            if let Some(at) = (level.len() * size).checked_sub(distance) {
-                return Some(level[at / size].get(at % size, size / CHUNK));
+            if let Some(at) = (level.len() << bits).checked_sub(distance) {
+                return Some(level[at >> bits].get(at, bits));
             }
-            distance -= level.len() * size;
-            size *= CHUNK;
+            distance -= level.len() << bits;
+            bits += CHUNK_BITS;
         }
         None
     }
 }
 
 impl Chunk {
-    /// Returns element `at`. Each child of this chunk holds `size` elements.
-    fn get(&self, at: usize, size: usize) -> &Element {
+    /// Returns the element that the lowest `bits` of `at` address. This chunk holds 2^`bits` elements.
+    fn get(&self, at: usize, bits: u32) -> &Element {
+        let bits = bits - CHUNK_BITS;
         match &self.content {
-            Content::Elements(elements) => &elements[at],
-            Content::Chunks(chunks) => chunks[at / size].get(at % size, size / CHUNK),
+            Content::Elements(elements) => &elements[at % CHUNK],
+            Content::Chunks(chunks) => chunks[(at >> bits) % CHUNK].get(at, bits),
         }
     }
 }
