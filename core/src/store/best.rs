@@ -42,6 +42,13 @@ impl<T: Ord> Best<T> {
             *worst = item;
         }
     }
+
+    /// Returns the items in ascending order. The heap's own sort is several times slower on a large range.
+    fn into_sorted(self) -> impl Iterator<Item = T> {
+        let mut items = self.heap.into_vec();
+        items.sort_unstable();
+        items.into_iter()
+    }
 }
 
 /// A key with its rank in the sort. It is ordered by rank, and then by key.
@@ -151,7 +158,8 @@ impl<'a> Selection<'a> {
         if !allowance.take(best.heap.iter().map(|Ranked(_, found)| found.bytes(with_values)).sum()) {
             return (Vec::new(), false);
         }
-        (best.heap.into_sorted_vec().into_iter().map(|Ranked(_, found)| found).collect(), best.more)
+        let more = best.more;
+        (best.into_sorted().map(|Ranked(_, found)| found).collect(), more)
     }
 
     /// Whether the allowance has room for the candidates themselves. If not, takes the reply's size or a lower bound.
@@ -215,6 +223,7 @@ impl<'a> Selection<'a> {
             allowance.take(found.bytes(!self.request.keys_only));
             KeyValue { value, ..key_value(found.key.to_blob(), found.rev, self.meta(&mut found, allowance)) }
         };
-        (best.heap.into_sorted_vec().into_iter().map(pair).collect(), best.more)
+        let more = best.more;
+        (best.into_sorted().map(pair).collect(), more)
     }
 }
