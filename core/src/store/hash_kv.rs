@@ -152,12 +152,21 @@ impl View {
     /// replicated. (etcd: Hash)
     #[must_use]
     pub fn hash_rows(&self, rows: &dyn Rows) -> u32 {
-        let mut digest = Crc32c::default();
+        /// The CRC instructions run three times as fast on long inputs.
+        const BUFFER_BYTES: usize = 24 << 10;
+        let (mut digest, mut buffer) = (Crc32c::default(), Vec::new());
         rows::all(rows, rows::Kind::Any, |key, row| {
-            digest.update(key);
-            digest.update(&row);
+            buffer.extend_from_slice(key);
+            if buffer.len() + row.len() < BUFFER_BYTES {
+                buffer.extend_from_slice(&row);
+            } else {
+                digest.update(&buffer);
+                digest.update(&row);
+                buffer.clear();
+            }
             while_wanted(rows)
         });
+        digest.update(&buffer);
         digest.finalize()
     }
 }
