@@ -20,7 +20,9 @@ impl WatchHub {
     pub(super) fn request_progress(&mut self, id: StreamId, out: &mut Vec<Output>) {
         let all = (id, WatchId(i64::MIN))..=(id, WatchId(i64::MAX));
         let mut watchers = self.watchers.range(all).map(|(_, watcher)| watcher).peekable();
-        if watchers.peek().is_some() && watchers.all(|watcher| self.is_current(watcher)) {
+        // Usually, that is known without visiting the watchers.
+        let are_current = || self.lagging.is_empty() && self.streams[&id].latest_start <= self.revision;
+        if watchers.peek().is_some() && (are_current() || watchers.all(|watcher| self.is_current(watcher))) {
             self.send(id, Response { watch: None, ..Response::to(WatchId(0), self.revision) }, out);
         }
     }

@@ -14,6 +14,8 @@ const ENDED_MAX: usize = 4096;
 pub(super) struct Stream {
     /// The next ID to try when the client does not choose one.
     next_id: i64,
+    /// The highest start revision of any watcher that the stream has had.
+    pub(super) latest_start: Revision,
     /// The bytes that were sent but not yet consumed by the client.
     untaken: u64,
     /// While this is set, no events are sent. It is set when `untaken` reaches the limit, and cleared when `untaken`
@@ -39,7 +41,7 @@ pub(super) struct Stream {
 crate::at_rest! {
     Stream {
         temporary: untaken, full, lacks_room, turn, blocked;
-        lasting: next_id, refused, furthest_behind, ended;
+        lasting: next_id, latest_start, refused, furthest_behind, ended;
     }
 }
 

@@ -91,6 +91,7 @@ impl WatchHub {
         };
         self.index.insert(&range, id);
         self.watchers.insert(id, watcher);
+        self.streams.entry(stream).and_modify(|stream| stream.latest_start = stream.latest_start.max(start));
         if create.progress_notify {
             self.arm_progress(id, now);
         }

@@ -34,6 +34,8 @@ pub(super) enum Action {
     Resume(u32),
     /// A watcher replays this many events.
     Replay(u32),
+    /// A stream with this many watchers gets as many progress requests.
+    Progress(u32),
 }
 
 impl Action {
@@ -50,6 +52,7 @@ impl Action {
             Self::Once(call) => client.run(call).await,
             Self::Contend(waiters) => fixture::contend(client, *waiters).await,
             Self::Resume(count) => watchers::resume(client, *count).await,
+            Self::Progress(count) => watchers::request_progress(client, *count).await,
             Self::Replay(events) => watchers::replay(client, *events).await,
         }
     }
@@ -200,6 +203,7 @@ fn coordination(keys: u32) -> Vec<Row> {
         row("Watch, create", "Watch/Watch", watch),
         growing("Watch, N / 10 watchers resume after N / 10 events", Action::Resume(keys / 10)),
         growing("Watch, replay of N events", Action::Replay(keys)),
+        growing("Watch, N / 10 progress requests for as many watchers", Action::Progress(keys / 10)),
         sequence("Lock and Unlock", [lock, unlock]),
         growing("Lock and Unlock by N / 20 waiters", Action::Contend(keys / KEYS_PER_ITEM)),
         sequence("Campaign", [campaign]),
