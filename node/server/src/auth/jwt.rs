@@ -7,6 +7,7 @@
 
 mod token;
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, SystemTime};
@@ -20,10 +21,14 @@ use quorate_tls::pem::{self, Block};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use self::token::decode;
+use self::token::{Claims, decode};
 
 /// The size limit of a key file.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
+/// The most tokens whose claims are remembered.
+const VERIFIED_TOKENS_MAX: usize = 1024;
+/// Claims are not remembered if their texts have more bytes than this.
+const VERIFIED_TEXT_BYTES_MAX: usize = 512;
 
 /// The options that follow `jwt,` in `--auth-token`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +95,33 @@ pub struct Jwt {
 struct Keys {
     sign: Option<EncodingKey>,
     verify: DecodingKey,
+    /// The claims of recent tokens that this key has signed, by the SHA-256 of the token. A client sends the same token
+    /// with every call, and checking its signature can cost more than the rest of the call.
+    verified: Mutex<HashMap<[u8; 32], Claims>>,
+}
+
+impl Keys {
+    fn new(sign: Option<EncodingKey>, verify: DecodingKey) -> Self {
+        Self { sign, verify, verified: Mutex::default() }
+    }
+
+    /// Returns the claims of `token` if its signature is valid.
+    fn claims(&self, token: &str, method: Algorithm) -> Option<Claims> {
+        let digest: [u8; 32] = Sha256::digest(token).into();
+        let lock = || self.verified.lock().expect("no holder panics");
+        if let Some(claims) = lock().get(&digest) {
+            return Some(claims.clone());
+        }
+        let claims = decode(token, &self.verify, method)?;
+        if claims.username.len() + claims.fingerprint.as_ref().map_or(0, String::len) <= VERIFIED_TEXT_BYTES_MAX {
+            let mut verified = lock();
+            if verified.len() == VERIFIED_TOKENS_MAX {
+                verified.clear();
+            }
+            verified.insert(digest, claims.clone());
+        }
+        Some(claims)
+    }
 }
 
 /// The content of a token with a valid signature.
@@ -153,7 +185,7 @@ impl Jwt {
     /// Returns the content of `token` if its signature is valid and the current time is within its validity period.
     #[must_use]
     pub fn verify(&self, token: &str) -> Option<Signed> {
-        let claims = decode(token, &self.keys().verify, self.options.method)?;
+        let claims = self.keys().claims(token, self.options.method)?;
         if claims.begins.is_some_and(|begins| jsonwebtoken::get_current_timestamp() < begins) {
             return None;
         }
@@ -227,7 +259,7 @@ fn read(options: &JwtOptions) -> Result<Keys, LoadError> {
         // One secret both signs and verifies. etcd reads it from the private key file. An empty secret is rejected,
         // because anyone could sign tokens with it.
         let secret = private.filter(|secret| !secret.is_empty()).ok_or(LoadError::Missing)?;
-        return Ok(Keys { sign: Some(EncodingKey::from_secret(&secret)), verify: DecodingKey::from_secret(&secret) });
+        return Ok(Keys::new(Some(EncodingKey::from_secret(&secret)), DecodingKey::from_secret(&secret)));
     }
     let wrong = |path: &Option<PathBuf>, error: KeyError| LoadError::Invalid {
         method,
@@ -253,7 +285,7 @@ fn read(options: &JwtOptions) -> Result<Keys, LoadError> {
             private: options.private_key.clone().unwrap_or_default(),
         })?;
     }
-    Ok(Keys { sign, verify })
+    Ok(Keys::new(sign, verify))
 }
 
 type KeyError = Box<dyn std::error::Error>;
@@ -372,6 +404,25 @@ mod tests {
         let checked =
             Signed { name: "alice".to_owned(), revision: AuthRevision(7), expires: Some(1), fingerprint: None };
         assert_eq!(checked.user(), None);
+    }
+
+    #[test]
+    fn few_tokens_are_remembered_and_none_vouches_for_another() {
+        let jwt =
+            Jwt::new(parse(&format!("sign-method=HS256,priv-key={}", file("rsa.pem").display())).unwrap()).unwrap();
+        let remembered = || jwt.keys().verified.lock().unwrap().len();
+        let sign = |name: &str| jwt.sign(name, AuthRevision(1), "hash").unwrap();
+        for number in 0..=VERIFIED_TOKENS_MAX {
+            let name = number.to_string();
+            let token = sign(&name);
+            assert_eq!([(); 2].map(|()| jwt.verify(&token).unwrap().name), [&*name, &*name]);
+        }
+        assert!(jwt.verify(&sign(&"n".repeat(VERIFIED_TEXT_BYTES_MAX))).is_some());
+        assert_eq!(remembered(), 1);
+        let (valid, other) = (sign("user"), sign("root"));
+        assert!(jwt.verify(&valid).is_some());
+        let mixed = format!("{}.{}", other.rsplit_once('.').unwrap().0, valid.rsplit_once('.').unwrap().1);
+        assert_eq!((jwt.verify(&mixed), remembered()), (None, 2));
     }
 
     #[test]

@@ -19,6 +19,7 @@ const BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
 
 /// The claims that a member reads. Times are in seconds since 1970.
+#[derive(Clone)]
 pub(super) struct Claims {
     pub(super) username: String,
     pub(super) revision: u64,
