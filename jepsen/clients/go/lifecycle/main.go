@@ -22,6 +22,7 @@ var (
 	keyCount   = flag.Int("keys", 400_000, "the number of keys, at least 1000")
 	valueBytes = flag.Int("value-bytes", 2000, "the size of each value, at most 50000")
 	runs       = flag.Int("runs", 5, "the number of measurements of each server; the servers alternate")
+	idleMB     = flag.Float64("idle-mb", 0, "fail unless Quorate's anonymous memory falls to this many MB within two minutes of the backup")
 )
 
 // A server is one of the compared programs.

@@ -47,7 +47,7 @@ func measure(s *server) {
 	r.writes()
 	r.reads()
 	r.backups()
-	r.record("anonymous memory, MB", r.statistic("status", "RssAnon:")*1024/1e6)
+	r.memory()
 	r.starts()
 	r.time("physical compaction", r.compact)
 	r.time("defragment", r.defragment)
@@ -132,6 +132,19 @@ func (r *run) backups() {
 	m.kill()
 	check(os.RemoveAll(restored.dataDir()))
 	check(os.Remove(path))
+}
+
+func (r *run) memory() {
+	megabytes := func() float64 { return r.statistic("status", "RssAnon:") * 1024 / 1e6 }
+	r.record("anonymous memory, MB", megabytes())
+	if *idleMB == 0 || r.server.name != "Quorate" {
+		return
+	}
+	for deadline := time.Now().Add(2 * time.Minute); megabytes() > *idleMB; time.Sleep(time.Second) {
+		if time.Now().After(deadline) {
+			log.Fatalf("the idle member has %.0f MB of anonymous memory, more than --idle-mb", megabytes())
+		}
+	}
 }
 
 func (r *run) starts() {
