@@ -107,6 +107,8 @@ pub(crate) fn successor_without_keys(rng: &mut Rng) -> Outcome {
     let error = cluster.report().error.as_ref();
     let is_explained = error.is_some_and(|it| it.contains("--archive-recipients"));
     suspect_unless!(is_explained, "a leader without keys reports {error:?}");
+    // The former leaders declare their keys only once they know their successor.
+    cluster.run_followers(1);
     finalize_with(&mut cluster, "key")
 }
 
