@@ -71,7 +71,8 @@ pub(crate) fn unshared(rng: &mut Rng) -> Outcome {
     }
     cluster.stray = Some((stray, objects));
     cluster.elect(cluster.leader);
-    require!(cluster.run_followers(if has_head { 70 } else { 10 }) == [stray], "{} is not reported", Name(stray));
+    // The pauses between lookups double, so the report can take twice the tolerated delay.
+    require!(cluster.run_followers(if has_head { 90 } else { 10 }) == [stray], "{} is not reported", Name(stray));
     cluster.run_followers(60);
     cluster.costs.requests = 0;
     cluster.run_followers(600);
