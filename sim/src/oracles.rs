@@ -53,6 +53,7 @@ mod requests;
 pub(crate) mod rest;
 pub(crate) mod restart;
 mod restore;
+mod restored;
 pub(crate) mod rules;
 pub(crate) mod sequence;
 pub(crate) mod space;

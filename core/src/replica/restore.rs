@@ -6,6 +6,7 @@
 use super::Replica;
 use crate::Instant;
 use crate::entry::BASELINE;
+use crate::knob::Knob;
 use crate::restore::{Command, Failure, LEVEL, Stage, Summary};
 
 /// The leader waits this many election timeouts for a member that answers heartbeats, but does not accept the backup.
@@ -137,7 +138,8 @@ impl Replica {
             let (needed_bytes, limit_bytes) = (stage.size.index_bytes, index.limit_bytes);
             return Some(Failure::Memory { member, needed_bytes, limit_bytes });
         }
-        let needed_bytes = disk.needed_bytes.saturating_add(stage.size.bytes.saturating_sub(stage.bytes));
+        let missing_bytes = stage.size.bytes.saturating_sub(stage.bytes).saturating_mul(Knob::SentByteWeight.or(1_u64));
+        let needed_bytes = disk.needed_bytes.saturating_add(missing_bytes);
         let is_measured = disk.needed_bytes > 0;
         let is_short = disk.free_bytes < if has_accepted { disk.needed_bytes } else { needed_bytes };
         (is_measured && is_short).then_some(Failure::Disk { member, needed_bytes, free_bytes: disk.free_bytes })

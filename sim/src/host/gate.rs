@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::entry::BASELINE;
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
 use quorate_member::lifecycle::{Admission, Phase, StreamKind, admission_timeout, handover_timeout};
@@ -117,6 +118,8 @@ impl Host<'_> {
                     false => Ok(()),
                 }
             }
+            // The cluster refuses this call until its level has risen, whether or not a member restarts.
+            (Err(_), _) if rpc == Rpc::BeginRestore && process.published().view.feature_level() < BASELINE => Ok(()),
             (Err(status), _) => self.oracles.suspicions.tolerate(self.final_phase.rolling_restart.check_failure(
                 member,
                 (rpc, arrived),

@@ -51,7 +51,7 @@ const CLUSTERS: &[(&str, Body, &str)] = &[
         "Each state that an archive advertises restores correctly, under faults of the storage and the members.",
     ),
     (
-        "restore",
+        "online-restore",
         Body::Planned { setup_seed: swarm::restores::nth_seed, choices: identity },
         "A backup replaces the data of a running cluster atomically, or founds a cluster that replaces a lost one.",
     ),

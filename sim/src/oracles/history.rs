@@ -12,7 +12,7 @@ use quorate_jepsen::history::{History, Observation, Op, OpId, Response};
 use quorate_member::applier;
 
 use super::lock::Locks;
-use super::reference::restores::Restored;
+use super::restored::Restored;
 use super::{Oracle, Verdict, Violation, validation};
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;

@@ -16,7 +16,7 @@ use quorate_core::store::LeaseChange;
 use quorate_core::store::io::Applied;
 use quorate_core::{LeaseId, LogIndex, Ttl};
 
-use super::reference::restores::Restored;
+use super::restored::Restored;
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::time::{Nanos, SECOND};

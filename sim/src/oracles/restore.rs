@@ -13,6 +13,7 @@ use super::reference::restores::{Ending, Restores};
 use super::{Oracle, Oracles, Verdict, Violation};
 use crate::devices::time::Nanos;
 use crate::env::Env;
+use crate::env::member::Process;
 use crate::env::situations::Situation;
 
 /// The manual's time after which a leader discards an abandoned restore, in election timeouts.
@@ -100,13 +101,16 @@ impl Oracles {
         Ok(())
     }
 
-    /// Returns whether the cluster has got the restore that it awaited, if any. It has had no faults `since` that time.
+    /// Returns whether all members have the restore that they awaited, if any. They have had no faults `since` that time.
     pub(crate) fn check_restored_in_time(&self, env: &Env, since: Nanos, now: Nanos) -> Result<bool, Violation> {
+        let mut processes =
+            self.members_to_ask(env).into_iter().filter_map(|member| env.machines[member].process.as_ref());
+        let is_waiting = self.awaits_restore() || processes.any(Process::awaits_restore);
         // The operator may have to repeat a command that had begun before.
-        if self.awaits_restore() && now > self.deadline(env, since) + 2 * env.stall_timeout {
+        if is_waiting && now > self.deadline(env, since) + 2 * env.stall_timeout {
             return Err(Oracle::Restore.suspicion("a healed cluster that awaits a restore does not accept one"));
         }
-        Ok(!self.awaits_restore())
+        Ok(!is_waiting)
     }
 
     /// Returns whether no restore is in progress. The cluster has had no faults `since` that time, and no command runs.

@@ -10,11 +10,12 @@ use quorate_core::error::Error;
 use quorate_core::operation::OperationResult;
 use quorate_core::request::{AlarmKind, Lease};
 use quorate_core::restore::{Command, Failure, Status};
-use quorate_core::{LeaseId, LogIndex, Revision};
+use quorate_core::{LogIndex, Revision};
 use quorate_jepsen::history::Backup;
 
 use super::{Oracle, Reference, Result, Sequence, State, Violation};
 use crate::devices::time::Nanos;
+use crate::oracles::restored::Restored;
 use crate::plan::workload::operator::everything;
 
 /// The cluster remembers the outcomes of this many restores.
@@ -25,18 +26,6 @@ const OUTCOMES_KEPT: usize = 8;
 pub(crate) struct Contents {
     backup: Arc<Backup>,
     state: State,
-}
-
-/// A restore that has replaced the data.
-#[derive(Debug)]
-pub(crate) struct Restored {
-    pub(crate) index: LogIndex,
-    /// The store's revision before the restore, and after it.
-    pub(crate) before: Revision,
-    pub(crate) revision: Revision,
-    pub(crate) backup: Arc<Backup>,
-    /// The leases that existed before the restore.
-    pub(crate) old_leases: Arc<BTreeSet<LeaseId>>,
 }
 
 /// The end of a restore.
