@@ -2,6 +2,13 @@
 //!
 //! Each member *declares* the values of its flags. The cluster's *policy* follows them once all voters agree, so one
 //! member with wrong flags can neither upload plaintext nor delete history.
+//!
+//! A leader's own flags can only add safety. It uses the longer of the two retentions. If the policy has no keys, it
+//! uses its own, and adds them to the policy. After a change, it drops its plans to delete and merge objects, and takes
+//! a base if the keys have changed.
+//!
+//! The leader declares first. Until every voter has declared once, the policy has the longest declared retention and
+//! the first declared keys. The first leader waits up to three election timeouts for the missing declarations.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

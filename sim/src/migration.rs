@@ -10,6 +10,11 @@
 //! | `quorate.rs` | connects the adapter of a Quorate member to the network and the checks |
 //! | `operator.rs`, `faults.rs` | the operator's steps, and the faults that depend on who runs etcd |
 //! | `oracles.rs` | the checks of the migration's own invariants |
+//!
+//! etcd's bbolt files, quota, alarms, lease checkpoints, v2 store and HTTP transport are not simulated. A migration has
+//! no damaged disks, upgrades, huge entries or slow machines, and the oracles `reads`, `rolling`, `v2` and `space` do
+//! not check it. When it models etcd 3.5 or 3.6, the model refuses a txn with a range that names a revision or belongs
+//! to a user other than root. The members of those versions can disagree about the result of such a txn.
 
 mod counts;
 mod directory;

@@ -5,6 +5,11 @@
 //!
 //! A write of the leader's own clients gets its sequence number only when it leaves the queue. The leader's own commands, such
 //! as lease expiries, can therefore overtake any number of them, without the store taking those for duplicates.
+//!
+//! A leader with slow links defers the writes of all members in the same queues. It keeps the writes that only remove
+//! keys, and appends them at their timeout or before a transfer. In a transfer, they overtake the other deferred
+//! writes, which the members submit to the next leader. A follower's write that is overtaken by more than 1,024 of its
+//! proposals times out without an effect.
 
 mod removals;
 

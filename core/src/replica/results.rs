@@ -1,4 +1,4 @@
-//! Keeps snapshots from skipping the results of clients' proposals. `docs/internals/requests.md` lists the limits.
+//! Keeps snapshots from skipping the results of clients' proposals.
 //!
 //! A member learns the result of a proposal only by applying its entry, because a snapshot contains effects but no
 //! results. A *proposer* is another member that has proposed a client's command within the last request timeout. Two
@@ -8,6 +8,18 @@
 //!   the proposer needs therefore precedes them.
 //! - Every member keeps the entries that a proposer lacks, because any of them can become the leader. The leader knows
 //!   the proposer's match index, and the others know its applied index from the state hashes that it sends.
+//!
+//! A member stops keeping entries one request timeout after it has committed the proposer's last write. It also limits
+//! their size. A follower keeps up to 32 MiB of applied entries, and a leader four times as much.
+//!
+//! A snapshot can still skip a result in these cases:
+//!
+//! - The proposer stays behind for longer than the request timeout, or by more than the size limit.
+//! - The leader changes while the proposer is behind the new leader's log. The new leader can lack the entries if it
+//!   has just restarted or installed a snapshot, or if it compacted them before the proposer's first write in a request
+//!   timeout.
+//! - The proposer's applier is behind by more than its queue can hold when the snapshot arrives.
+//! - The leader is etcd.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;

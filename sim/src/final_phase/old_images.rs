@@ -9,6 +9,9 @@
 //!
 //! The rollback happens only while all other members have the whole log. Raft cannot be safe otherwise, because the
 //! member counts until a leader has noticed the rollback.
+//!
+//! Exemption: an old copy of a disk can help to elect a leader that lacks acknowledged writes. Rollbacks happen only
+//! after healing.
 
 use quorate_core::entry::RecoveryState;
 use quorate_core::rng::Rng;

@@ -147,6 +147,9 @@ impl Outage {
     }
 
     /// Injects the planned faults, but into no more than a minority.
+    ///
+    /// Exemption: failover clients may stay on a slow member that still answers some probes. In their outages, slow
+    /// members always hang.
     fn strike(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos) {
         let (members, leader, has_clients) = (env.setup.members, env.leader(), env.setup.requires_failover);
         for (place, &ailment) in self.planned.iter().take((members - 1) / 2) {
@@ -162,6 +165,8 @@ impl Outage {
     }
 
     /// Writes while a slow member leads, and checks that it does not lead for too long.
+    ///
+    /// Exemption: until a hung leader hands over, calls may fail, watches may stall and leases may expire.
     fn await_handover(
         &mut self,
         env: &mut Env,

@@ -107,6 +107,9 @@ impl Host<'_> {
     /// Checks a member's answer and sends it. If the member's state is diverged or lost, the client sees a broken
     /// connection instead of an answer from that state. `built_in` is the applied term when the answer was built, unless that
     /// happened just now.
+    ///
+    /// Exemption: a diverged member returns wrong data until it detects the divergence. The simulator drops those
+    /// replies and events.
     pub(crate) fn answer(
         &mut self,
         now: Nanos,

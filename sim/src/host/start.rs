@@ -40,6 +40,9 @@ pub(crate) struct StartOptions {
 
 impl Host<'_> {
     /// Starts the member's process, unless it is running or the machine has left `epoch`.
+    ///
+    /// Exemption: a member with damaged data may refuse to start during a bootstrap or a membership change. The
+    /// simulator empties its disk.
     pub(crate) fn start(&mut self, now: Nanos, member: usize, epoch: u64) -> Verdict {
         let machine = &self.env.machines[member];
         let Some(id) = machine.id.filter(|_| machine.epoch == epoch && machine.process.is_none()) else {

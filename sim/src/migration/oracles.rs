@@ -1,5 +1,23 @@
-//! Checks the invariants of `docs/internals/migration.md`. This file passes each event to the checks that need it, and
-//! checks what the adapter reports. The operator checks invariants 8 and 9, which are about progress.
+//! Checks the invariants of a migration (`docs/internals/migration.md`). This file passes each event to the checks that
+//! need it, and checks what the adapter reports. The operator checks invariants 8 and 9, which are about progress.
+//!
+//! - Invariant 1 (`leader`, `votes`, `completeness`): A term has one leader, and a member one vote in it, across
+//!   protocols and conversions.
+//! - Invariant 2 (`committed`, `translation`): Committed entries never change, and Quorate applies the translation of
+//!   etcd's entry.
+//! - Invariants 3 and 4 (`switch`): No entry of etcd follows one of Quorate. After the switch, no etcd commits or
+//!   confirms a new read.
+//! - Invariant 5 (`switch`, `relay`): No 410 precedes the switch. An append that is passed on is part of the log of its
+//!   term's leader.
+//! - Invariant 6 (`state`): Revision, leases, members and auth revision are equal at each index, and HashKV at every
+//!   32nd.
+//! - Invariant 7 (`history`, `watch`, `lease`): Histories are linearizable, no write is forwarded or applied twice,
+//!   watches have no gaps, and no lease ends early.
+//! - Invariant 8 (`liveness`): A leader commits within ten election timeouts of a single failure. A planned switch
+//!   delays no put by a second.
+//! - Invariant 9 (`way-back`): Going back ends with etcd alone, and each member serves the complete history.
+//! - Invariant 10 (`harm`): No client outruns a stalled etcd, except by a voter's share of 4,000 writes during its
+//!   hash. Hashes take at most 0.1% of its time, and a forced member neither deposes nor stops it.
 
 mod log;
 mod state;

@@ -17,6 +17,33 @@
 //! | `failing_calls.rs` | slow uplinks that make a follower's calls fail, or that no handover avoids |
 //! | `small_disk.rs` | a member without room for a second copy of the store |
 //! | `small_memory.rs` | a member whose index outgrows its memory |
+//!
+//! The lasting faults, each with its requirement:
+//!
+//! - A minority has slow or hung disks and appliers, and one-way or slow links. Writes, reads, watches, leases,
+//!   compactions and membership changes each finish within 45 s.
+//! - The leader's uplink carries only a part of the writes. It hands over within 30 s, and puts then succeed. A slow
+//!   follower causes no election.
+//! - All uplinks carry only a part of the writes. There is one experiment with at most two elections, the link stays
+//!   busy, no delete is dropped, and a transfer takes under 5 s.
+//! - Uplinks, distances and loads are unequal. Compared with the same run without handovers, at most a quarter more
+//!   puts fail, plus those of one experiment. A leader that fails no put stays, and the last leader is not slower than
+//!   the first.
+//! - A member with a priority has a thin uplink, and all clients use one follower. It leaves within 45 s if puts keep
+//!   failing, and does not return under that load.
+//! - All uplinks are slow, and an operator undoes the experiment. The leader does not repeat it.
+//! - A member with a priority is cut off or slow for a while. It leads within 55 s of its repair, and that handover
+//!   fails no put.
+//! - The leader's links drop large packets. All other members accept large writes within 30 s. The former leader renews
+//!   a lease within 3 s.
+//! - A firewall forgets the connections from the leader, to the leader, and then all of them. The first two faults
+//!   cause no election, and delay writes by at most 2 s. The third delays them by at most 4.5 s.
+//! - One member has no room for a second copy, and any member loses power. The full member is rebuilt, and all members
+//!   serve again.
+//! - One member's index outgrows its memory. The others take writes. The member stays near its limit, and returns after
+//!   a compaction.
+//! - All disks or appliers are equally slow, or hang. There is no election.
+//! - A catch-up or large writes use links of 256 kbit/s to 4 Mbit/s. Little data is resent, and there is no election.
 
 mod bench;
 mod black_hole;

@@ -122,6 +122,8 @@ pub(crate) fn may_lose_state(env: &Env, oracles: &Oracles, member: usize) -> Opt
 
 /// Whether a member may send this frame to `to`. Returns `false` for a chunk of a diverged snapshot that would make
 /// the diverged members outnumber the correct ones.
+///
+/// Exemption: a diverged leader can make its state the majority's. The simulator stops it first.
 pub(crate) fn may_send_snapshot(env: &mut Env, from: usize, to: NodeId, bytes: &Bytes) -> bool {
     let Some(since) = env.machines[from].damage.diverged_since else { return true };
     let Ok(PeerMessage::Snapshot(chunk)) = codec::decode(bytes.clone()) else { return true };

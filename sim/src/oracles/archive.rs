@@ -101,6 +101,9 @@ pub(crate) struct ArchiveOracle {
     /// One history for each cluster that has used the bucket. The last one belongs to the running cluster.
     pub(crate) histories: Vec<History>,
     /// The storage has kept and listed each object, and no writer had a diverged state or disks that were rolled back.
+    ///
+    /// Exemption: after the storage has lost or hidden an object, or a diverged leader has written to it, the reports,
+    /// the deletions and the choice of the timeline are not checked.
     pub(crate) is_consistent: bool,
     /// The timelines that have received data from a leader before it detected that its state had diverged.
     diverged: BTreeSet<Id>,
@@ -159,6 +162,9 @@ impl ArchiveOracle {
     }
 
     /// Checks a put or a deletion just before it takes effect.
+    ///
+    /// Exemption: a leader that finds the storage empty, or has forgotten the witness in its head, starts a second
+    /// timeline.
     pub(crate) fn check_change(
         &mut self,
         situations: &mut Situations,
@@ -285,6 +291,8 @@ impl Oracles {
     }
 
     /// Checks that the reports hide no gap and claim no missing state, and that each backlog is within its limit.
+    ///
+    /// Exemption: the archive may have gaps, if it reports them.
     pub(crate) fn check_reports(&self, env: &mut Env) -> Checked {
         let (Some(archive), Some(oracle)) = (&mut env.archive, &self.archive) else { return Ok(()) };
         for thread in env.machines.iter().filter_map(|machine| machine.archiver.as_ref()) {

@@ -102,6 +102,8 @@ pub(crate) struct DiskSpace {
 
 impl DiskSpace {
     /// Returns the room that a majority of a calm cluster has had for long enough, or else [`Room::Other`].
+    ///
+    /// Exemption: unless a healthy majority has ample disks, puts may fail for lack of space.
     pub(crate) fn cluster_room(&self, now: Nanos) -> Room {
         let has_majority = |room: &Room| {
             let disks = self.voters.iter().filter_map(|member| self.disks.get(member));
@@ -235,6 +237,8 @@ impl DiskSpace {
 }
 
 /// Checks the member's decision about a backup that keeps `kept_bytes` on its disk.
+///
+/// Exemption: a backup may be canceled once it keeps 16 MiB of old data, or 256 MiB on an ample disk.
 pub(crate) fn check_backup_limit(member: usize, usage: DiskUsage, kept_bytes: u64, is_canceled: bool) -> Verdict {
     let room = Room::of(usage, kept_bytes);
     let is_harmless = kept_bytes <= 16 * MIB || (room == Room::Ample && kept_bytes <= 256 * MIB);

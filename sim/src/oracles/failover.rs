@@ -66,6 +66,8 @@ impl Failover {
     }
 
     /// Returns whether `member` was entitled to refuse a call that began at `began` with `too many requests`.
+    ///
+    /// Exemption: a failover client's write is refused while its member has too many entries to apply or to commit.
     pub(crate) fn was_overloaded(&self, member: usize, began: Nanos) -> bool {
         self.overloaded_until.get(&member).is_some_and(|until| *until >= began)
     }
@@ -108,6 +110,9 @@ impl Failover {
 
     /// Checks a watch that is waiting for the revision `next`. Returns whether it has delivered all acknowledged writes.
     /// `stepped_at` is the latest step of a catch-up of watchers on a member that the watch was using.
+    ///
+    /// Exemption: a watch event can take longer than 4 s while its member reads past events for watchers that are
+    /// behind.
     pub(crate) fn check_watch(
         &self,
         client: usize,

@@ -44,6 +44,9 @@ impl Oracles {
 
     /// Returns the machines of all members in the records. This leaves out a member that was removed while it was down
     /// and knows no remaining member. It never learns of its removal, so a watcher would wait there forever.
+    ///
+    /// Exemption: a removed member that knows the URL of no remaining member never learns of its removal, and its
+    /// watchers then hang.
     pub(crate) fn recorded_members(&self, env: &Env) -> Vec<usize> {
         if self.has_no_member_records(env) {
             return env.members();

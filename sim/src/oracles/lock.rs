@@ -198,6 +198,9 @@ impl Locks {
 }
 
 /// Whether the contender with this lease can lose its place only by its own doing.
+///
+/// Exemption: after a restore, several clients can hold one lock, and a fencing token can fall. This applies only to
+/// leases from before the restore.
 fn keeps_place(leases: &Leases, lease: LeaseId, now: Nanos) -> bool {
     leases.is_surely_alive(lease, now) && !leases.has_met_restore(lease)
 }

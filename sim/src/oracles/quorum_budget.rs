@@ -4,6 +4,8 @@
 //! whichever of the requested changes take effect. Any failure is therefore the cluster's fault. Administrators do not
 //! know about an incarnation that an alarm has excluded. If they remove another member at that time, the cluster must
 //! delay the removal until it is safe.
+//!
+//! Exemption: if a majority loses the synced end of its logs, acknowledged writes are lost unnoticed. No run does that.
 
 use std::collections::{BTreeMap, BTreeSet};
 

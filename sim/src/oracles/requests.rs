@@ -77,6 +77,8 @@ impl Oracles {
 
     /// Checks that a leader that makes progress forgets neither a request nor a lease, and that a member drops reads
     /// that have timed out.
+    ///
+    /// Exemption: a membership change may time out, although the leader serves other requests.
     pub(crate) fn check_consensus_answer(
         &mut self,
         env: &Env,

@@ -106,6 +106,8 @@ impl Restarts {
 
     /// Checks that `member`, which has just become ready, is a voter in `config`, its last committed configuration.
     ///
+    /// Exemption: after a timeout, a new member reports ready although its vote does not count yet.
+    ///
     /// # Errors
     /// A quorum of `config` can need another member in place of this one, so stopping that member would stop the cluster.
     pub(crate) fn check_vote(
@@ -125,6 +127,8 @@ impl Restarts {
 
     /// Checks that `member` was right to reject `token`, whose session is open according to the log. Sessions expire
     /// after `ttl`.
+    ///
+    /// Exemption: a restart or a snapshot invalidates the member's simple tokens.
     ///
     /// # Errors
     /// The session was opened since the member last lost its sessions, and cannot have expired.

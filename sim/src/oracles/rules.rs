@@ -1,4 +1,4 @@
-//! `rules`: each step of a member follows the protocol. `docs/internals/rules.md` says which file has which rules.
+//! `rules`: each step of a member follows the protocol. `docs/internals/rules.md` gives an overview.
 //!
 //! A broken rule often harms clients only after a rare coincidence, or only delays them. This oracle needs neither,
 //! because it compares the outputs of each step with the member's earlier inputs and outputs. All times are on the
@@ -6,6 +6,8 @@
 //!
 //! A rule that is stated with [`require`] is a contradiction if it is broken. Use [`Policies::expect`] only for a deadline, or
 //! for a policy on which no guarantee depends. A step that misses one of those is a suspicion, and all rules are still checked.
+//!
+//! If a Raft timer and a message share a step, the rules for granting votes and adopting terms skip that step.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

@@ -3,6 +3,10 @@
 //! The task of a member's node handles that member's events, and a *supervisor* task handles all others, such as those of
 //! clients and of dead processes. The event queue is their common list of deadlines: a madsim timer wakes the task that
 //! owns the earliest one. A frame enters that list only after it has crossed madsim's network.
+//!
+//! Clients' links, the handshakes and keep-alives between members, the old frames that the nemesis replays, and the
+//! disasters and archive drills after a run do not use madsim. Neither do the subcommands `migration`, `liveness`,
+//! `failover`, `explore` and `trial`.
 
 mod controls;
 mod socket;

@@ -1,5 +1,20 @@
 //! Finds the expired objects. A *pass* lists a timeline from its oldest end, chooses the base that becomes the first one,
 //! and deletes everything before that base.
+//!
+//! The leader chooses a base that has expired and is not the newest one. No earlier object may have a date within the
+//! retention time, and no segment may pass over the base. It then deletes all earlier objects, the bases first.
+//!
+//! - A date that is ahead of the clock and of both newest bases, by more than a base interval, protects nothing.
+//! - A base that is dated before an earlier candidate is not chosen.
+//! - Without a new base, a new leader trusts its clock only after two base intervals.
+//! - The present date is the earliest one according to the clock and to the two newest bases, so one wrong reading
+//!   expires nothing.
+//! - A leader that has seen the dates jump ahead does not take the date from two bases that are less than half a base
+//!   interval apart.
+//! - An object that cannot be deleted is skipped, and is reported until a retry succeeds. Locked young objects do not
+//!   delay expiry.
+//! - Each pass remembers the oldest base that it had to keep. If the same leader's next pass misses that base, it
+//!   reports a gap.
 
 use std::time::Duration;
 

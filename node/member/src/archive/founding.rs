@@ -1,4 +1,10 @@
 //! Keeps members that have lost their disks from founding their cluster again, empty, while its data is in the archive.
+//!
+//! Each leader stores a *claim* for the cluster's ID, and another one if its flags would found a cluster with a
+//! different ID. An empty member founds a cluster that serves clients only if every timeline has claims and none names
+//! its cluster, apart from timelines whose head is in cold storage. Otherwise it asks the other initial members, or
+//! listens for them if it is the only one. If the cluster runs, the member starts as recovering, so it cannot bootstrap
+//! later either. If not, it awaits a restore.
 
 use quorate_core::ClusterId;
 

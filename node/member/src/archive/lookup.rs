@@ -1,5 +1,8 @@
 //! Lets a follower look for the leader's uploads in its own archive. Equal flags do not prove that members share a storage,
 //! because a file system may not be mounted.
+//!
+//! After each election and every hour, a follower reads the timeline's head, and lists the later segments until it
+//! finds an entry of the leader's term. The head alone would prove nothing, because each former leader has stored one.
 
 use std::time::Duration;
 

@@ -1,6 +1,13 @@
 //! Uploads each run of small segments again as one segment. A later survey finds the small ones and deletes them.
 //!
 //! The entries come from the backlog, because a member cannot read an encrypted archive.
+//!
+//! Readers join segments only at their ends, so no other object may refer to a state within a merged segment:
+//!
+//! - A run ends at each base, head and step of the clock.
+//! - The small segments are deleted only if their writer or a successor still leads a minute later. Each later leader
+//!   then finds the end of the run.
+//! - A survey keeps them if another segment continues one of them, or if it cannot read the merged one.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,9 @@
 //! Lists, restores and verifies an archive. A damaged or unreadable object is left out, so that another way to the same
 //! state is used if there is one.
+//!
+//! Copies of a cluster's disks can fork one timeline. A reader compares all segments that create the target revision.
+//! It asks for a writer if they differ, unless they lead to a common state hash. For a time, for the newest state and
+//! in `verify`, it compares all overlapping segments of different writers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,14 @@
 //! Finds the timeline that a new leader continues, and its end.
 //!
 //! The replicated state names the timeline. Until it does, the leader recognizes its head by the witness.
+//!
+//! While the state has no ID, as below feature level 7, the leader reads all heads. Each names a *witness*: the random
+//! boot ID of the process that made the cluster's latest proposal. A head is the cluster's own if its witness is in the
+//! deduplication state, which keeps eight boots of each member. An offline restore clears that state, and the boots
+//! before a forced start do not count.
+//!
+//! Before it chooses a gap or a new timeline, the leader reads the heads again for three election timeouts, because its
+//! predecessor may still be uploading.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,23 @@
 //! Decides which state a time names. Clocks are set both ways and differ between leaders, so the dates of a timeline need
 //! not increase. A time names a state only if all earlier states have earlier dates, and all later ones have later dates.
+//!
+//! Only the leader of an entry's term knows when it was written, because a follower may lag. A writer therefore follows
+//! each batch of another term with an empty batch, and a reader refuses a time if such batches follow it and change the
+//! revision.
+//!
+//! A segment vouches for the times from its start to its end. The backlog compares the wall clock with the monotonic
+//! one, and ends a segment at each step of more than a second. The next segment starts at the same state with the new
+//! date. A new leader does the same if its own date for that state is more than a second later, unless it has just
+//! restarted and no change is undated.
+//!
+//! A pause between two changes can hide a step back. For example, the clock goes back by one minute during a pause of
+//! ten, so the dates still increase. The leader therefore uploads a marker with the latest date that the old clock may
+//! have shown in that state, and the earliest one of the new clock. A new leader does so too, if its clock is behind
+//! its predecessor's.
+//!
+//! The times between a step and an opposite one that may have corrected it are refused too. A step during a restart can
+//! look like a pause. The times in that pause are refused once a correction leads back into it. A crash can also erase
+//! the dates before a step back, so that a time which occurred twice names only one of its states.
 
 use std::collections::BTreeMap;
 

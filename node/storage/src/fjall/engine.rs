@@ -1,6 +1,23 @@
 //! The fjall database of one generation.
 //!
 //! This is the only file that uses undocumented parts of fjall, and each use states its reason.
+//!
+//! `Cargo.toml` pins fjall and lsm-tree exactly, because even a patch release may change the behavior on which this
+//! directory relies. The compiler cannot check these assumptions, so check them before an upgrade:
+//!
+//! - `engine.rs`: Without workers, fjall merges no tables. An ingestion is atomic, and is durable when it finishes.
+//! - `engine.rs`: Open snapshots keep their rows and tables, even after `drop_range`. `advance` and an empty ingestion
+//!   let fjall delete the others.
+//! - `engine.rs`, `pieces.rs`: `iter_tables` has the order in which reads search, a scan returns a key's newest version
+//!   first, and filters hash with `xxh3_64`. `drop_range` drops only tables that lie entirely in the range. **Otherwise
+//!   a defragmentation can lose data.**
+//! - `engine.rs`: The manifest holds 255 runs in level 0. Keyspaces keep their directory numbers and their stored
+//!   options.
+//! - `steps.rs`: A table merge that fails before it replaces the manifest can be repeated. Its files have IDs from
+//!   `next_table_id` on.
+//! - `pacing.rs`: A table merge calls the compaction filter for each row.
+//! - `scrub.rs`, `folder.rs`: File names, manifests, blocks and checksums have the layout of fjall's disk format 3.
+//! - `read_only.rs`: fjall never modifies a table.
 
 use std::ops::Bound;
 use std::path::Path;

@@ -8,6 +8,15 @@
 //!
 //! Neither step changes the value of any key, so a crash may happen between them. The new tables overlap each other,
 //! which slows reads until a merge fits again.
+//!
+//! A sweep has these costs and limits:
+//!
+//! - A row may be looked up in every table whose key range contains it. With 160 such tables, a million rows take one
+//!   or two CPU minutes.
+//! - Level 0 holds 250 runs, so a defragmentation can move at most about 10 GB of live rows in this way.
+//! - The records of a delete take about 30 bytes per key, and must be flushed before a compaction frees anything. On a
+//!   full disk, compact after each million deleted keys, or fewer on a disk below 1 GiB. Other writes may wait while
+//!   such a compaction makes room.
 
 use std::iter::{self, Peekable};
 use std::time::{Duration, Instant};

@@ -1,4 +1,14 @@
 //! The background work of an open generation: flushes, and the upkeep that follows fjall's merges.
+//!
+//! Maintenance must delay requests as little as possible:
+//!
+//! - Commits wait only when three buffers are waiting to be flushed, which means that the disk is about 100 MB behind.
+//!   Flushes slow down once 32 flushed buffers are waiting to be merged, to one per second, and wait at 128.
+//! - While clients are writing, flushes and table merges sync in small pieces, and pause between them unless commits
+//!   would soon have to wait.
+//! - The space of deleted tables and log segments is freed in small steps. Freeing a large file at once would stall the
+//!   file system's journal, and with it the log's syncs. For tables, this needs ext4, XFS or btrfs and an open-file
+//!   limit of at least 7,200, and covers up to 900 of them.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};

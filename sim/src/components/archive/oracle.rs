@@ -163,6 +163,9 @@ impl Oracle {
     }
 
     /// Whether `clock` showed the date of `moment` at `revision`, and a reader cannot know that the date also occurred at `moment`.
+    ///
+    /// Exemption: an export by time may select the wrong state if a clock went back near a crash, or if a member leads
+    /// right after its restart and its clock is ahead of its predecessor's.
     fn is_shown(&self, clock: &WrongClock, moment: Nanos, revision: Revision) -> bool {
         let shown = clock.shows_date_of(moment);
         let step_back = if clock.ahead < 0 { clock.period.start } else { clock.period.end };

@@ -1,4 +1,7 @@
 //! Carries out the applier's outputs in the order that the server does, and checks that order.
+//!
+//! Exemption: a write can take effect although its call fails because the reply is too large. The main run does not
+//! check that size.
 
 use quorate_core::operation::{OperationResult, Provenance};
 use quorate_core::replica;

@@ -1,4 +1,33 @@
 //! The features whose pairs a range of seeds must reach.
+//!
+//! Some combinations never occur in one main run:
+//!
+//! - Runs with a quota or small disks have no lock contenders, Kubernetes controllers or outages.
+//! - Runs with membership changes have no outages, and runs with small disks never reach the quota.
+//! - A member with limited memory treats no revision as large, so no watcher is canceled for the size of a revision.
+//! - Runs with users have no outages or range streams.
+//! - A state diverges only because an entry is applied incorrectly.
+//! - Small disks are enlarged before the final checks, so no run requires that deleting keys frees enough space to
+//!   write again.
+//! - A member returns with the data of a former cluster only in runs that start with `--initial-cluster-majority`.
+//! - In runs with membership changes, a state is lost or rots only when the loss of a whole disk would also be allowed.
+//!   The `refusal` trial covers bit rot in a cluster that becomes too small for a rebuild.
+//!
+//! Some features are simulated only in part:
+//!
+//! - The gRPC proxy's shared keep-alives, and v2 streams that fall 10,000 events behind never occur.
+//! - Watches in a proxy's namespace, v2 users, `/v2/members` and data from etcd's v2 store occur only in component
+//!   tests.
+//! - Failover clients talk to members directly. The statuses of a proxy or of etcd are drawn for the same events, and
+//!   etcd's timeout codes end only writes and probes.
+//! - The archive's objects are neither compressed nor encrypted, although a member may read them in the form of
+//!   ciphertext. An unmounted archive directory occurs only in a drill.
+//! - In main runs, prefix quotas limit only the keys of key clients, which have no slashes. The trial `tenants` has
+//!   nested prefixes.
+//! - The limits on connections, streams, watchers and leases occur only in component tests.
+//! - Only key clients and operators log in. Other clients borrow their tokens, or have the root user's certificate, as
+//!   controllers always do.
+//! - A run with your own application has no final phase, and its watches and permissions are not checked.
 
 use super::Situation;
 
@@ -41,7 +70,7 @@ impl Situation {
             .filter(|[one, other]| !one.excludes(*other) && !other.excludes(*one))
     }
 
-    /// Whether the draws keep this feature from `other`. `docs/internals/simulator.md` lists these combinations.
+    /// Whether the draws keep this feature from `other`. The module's comment lists these combinations.
     fn excludes(self, other: Self) -> bool {
         use Situation::*;
         match self {

@@ -186,6 +186,8 @@ impl Etcd {
     }
 
     /// Returns the answer to a request on the peer URLs, or `None` for an error.
+    ///
+    /// Exemption: a deposed etcd leader renews leases that then expire. The model withholds its answer.
     pub(super) fn answer(&mut self, question: Question, cx: &mut Context<'_>) -> Option<Answer> {
         match question {
             Question::Version => {

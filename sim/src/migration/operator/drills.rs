@@ -56,6 +56,9 @@ impl Scene<'_> {
 
     /// Returns whether all Quorate members have live connections to each other. A restarted member can serve before its peers
     /// have dialled it again, and a request for its vote would then be lost.
+    ///
+    /// Exemption: a planned switch can pause writes for an election timeout if the members have not reconnected after a
+    /// power cut. The operator waits for that.
     fn have_quorates_dialled(&self) -> bool {
         let quorates = self.running(|_, member| !member.runs_etcd());
         let has_dialled = |from: &NodeId| quorates.iter().all(|to| self.env.has_dialled(place(*from), place(*to)));

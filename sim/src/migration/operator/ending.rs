@@ -1,4 +1,7 @@
 //! The end of a run: all members run one program, serve, and have the same state. (Invariant 9)
+//!
+//! Exemption: a fault can cause an unplanned switch, even on the way back. With `--forbid-unplanned-switch`, the
+//! cluster waits for the last etcd instead.
 
 use super::{POLL, Progress};
 use crate::actors::Actors;

@@ -1,4 +1,6 @@
 //! Accepts a cluster without a leader only if it has a documented cause, and if a member reports that.
+//!
+//! Exemption: in a migration, several faults can leave a running majority without a leader.
 
 use quorate_core::{NodeId, Term};
 use quorate_etcd::adapter::Stalemate;

@@ -77,6 +77,7 @@ impl Scene<'_> {
         Progress::After(0)
     }
 
+    /// Exemption: a voter outruns an etcd leader that hashes for it, by up to 2,000 writes and one batch.
     pub(super) fn flood(&mut self, mut flood: Flood) -> Result<Progress, Violation> {
         let Flood { until, to, .. } = flood;
         let is_answered = flood.pending.iter().all(|put| self.operator.puts.has_succeeded(*put));

@@ -88,6 +88,8 @@ fn puts(ending: &mut Ending<'_>, part: &str) -> Vec<usize> {
 }
 
 /// Each change is restorable within about one interval, at the cost of few requests. Times select exact revisions.
+///
+/// Exemption: after the leader's clock has gone back, an export by time may select an earlier state.
 fn steady_load(ending: &mut Ending<'_>, timeline: &Timeline) -> Checked {
     const SECONDS: u64 = 16;
     let (leader, config, mut states) = (ending.leader()?, ending.archive().settings.config, Vec::new());

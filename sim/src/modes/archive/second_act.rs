@@ -104,6 +104,9 @@ fn expect_own_timeline(ending: &mut Ending<'_>) -> Checked {
 
 /// Gives all members older disks, so that the cluster loses archived entries and reuses their revisions. It must move to
 /// another timeline. If it cannot see those entries, as if a copy uploaded them later, it first forks the timeline.
+///
+/// Exemption: a cluster whose disks and head were rolled back forks its timeline, and an export may come from either
+/// side.
 fn roll_back(ending: &mut Ending<'_>) -> Checked {
     ending.restart_with_ample_backlogs()?;
     if !accepts_puts(&ending.process(ending.leader()?)?.published().view) {

@@ -187,6 +187,8 @@ impl Bench {
 
     /// Returns the healthy members that must serve clients. As in etcd, a member cannot serve without a link to the
     /// leader in both directions, and a leader that has a quorum keeps its role.
+    ///
+    /// Exemption: a healthy member does not serve while its link to the leader is cut.
     pub(super) fn served(&self) -> Vec<usize> {
         let env = &self.world.env;
         let is_linked = |member: &usize| {

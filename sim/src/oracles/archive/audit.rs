@@ -70,6 +70,11 @@ fn is_merged_into(name: &str, merged: &str) -> bool {
 
 impl Audit<'_> {
     /// Whether this build can restore the timeline, and the timeline holds only states of the reference model.
+    ///
+    /// Exemption: a leader archives its diverged state until it detects the divergence. Exports from that timeline are
+    /// not checked.
+    ///
+    /// Exemption: an older build may refuse to export from a timeline that has reached a higher feature level.
     pub(crate) fn is_checked(&mut self, timeline: Id) -> bool {
         let objects = &mut self.objects;
         let is_too_new = self.has_newer_build

@@ -145,6 +145,8 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, churn: Option<&Churn>) -> Classe
 
 /// Draws the start time of the last member in a cluster that bootstraps with only a majority. Such runs have no disk
 /// losses, because one lost disk could lose all data before that member joins.
+///
+/// Exemption: with `--initial-cluster-majority`, one lost disk can lose all data. Such runs lose no disk.
 pub(super) fn late_start(seed: u64, members: usize, churn: Option<&Churn>, classes: &Classes) -> Option<Nanos> {
     let rng = &mut stream(seed, Stream::LateStart, 0);
     let keeps_disks = !classes.wipe && !classes.log_bit_rot && !classes.lose_state;

@@ -2,6 +2,15 @@
 //!
 //! If a path drops large packets, a TCP connection stops at its first large frame, while other connections continue.
 //! Heartbeats or their replies would then maintain a leader that cannot commit. Consensus therefore ignores such a peer.
+//!
+//! A follower loses a stalled leader after another half of an election timeout, and a leader without a quorum of
+//! working links steps down. Its pre-vote requests then describe an empty log, so that the followers lose it as their
+//! leader, but do not postpone their campaigns for a member that would ignore their votes.
+//!
+//! Lease renewals continue across a stalled link, because they take the unused direction of a connection
+//! (`node/member/src/peer/link.rs`). A member without a leader sends its renewals to each stalled peer, because one of
+//! those peers may be the leader. If many renewals share a packet that exceeds the path's MTU, they block that
+//! direction too.
 
 use super::Kind;
 use super::pace::Pace;

@@ -1,4 +1,7 @@
 //! The rules that keep a snapshot from skipping the result of a follower's write. (`docs/internals/requests.md`)
+//!
+//! Exemption: a write can time out although it took effect, if its member lags for longer than a request timeout or by
+//! more than its applier's queue, or a new leader lacks the entry.
 
 use std::collections::BTreeMap;
 
