@@ -27,9 +27,16 @@ impl Home {
         lines.split("; ").for_each(|line| drop(self.run(line, 0)));
     }
 
+    /// Returns the output of a successful command, without the notes that it prints while it waits for a member.
+    fn stdout(&self, line: &str) -> String {
+        let output = self.command(line).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
     /// Returns the cluster's keys and values, separated by spaces.
     fn data(&self, flags: &str) -> String {
-        Vec::from_iter(self.run(&format!("get  --prefix{flags}"), 0).split_whitespace()).join(" ")
+        Vec::from_iter(self.stdout(&format!("get  --prefix{flags}")).split_whitespace()).join(" ")
     }
 
     /// Returns the names of the files that restores have saved, oldest first.
@@ -95,8 +102,7 @@ async fn a_repeated_restore_keeps_the_state_from_before_the_first() {
     let saved = home.undo_files().remove(0);
     assert_eq!(home.path().join(&saved).metadata().unwrap().permissions().mode() & 0o777, 0o600);
     home.check("restore backup.db --yes", 0, &format!("before an earlier restore is in ./{saved}"));
-    let report = home.command("restore backup.db --yes --no-save -w json").output().unwrap().stdout;
-    let report: Value = serde_json::from_slice(&report).unwrap();
+    let report: Value = serde_json::from_str(&home.stdout("restore backup.db --yes --no-save -w json")).unwrap();
     assert!(report["keys"] == 1 && report["revision"].as_i64() > Some(1_000_000_000) && report["saved"].is_null());
     assert_eq!((home.undo_files().len(), home.data("").as_str()), (2, "k old"));
     // The backups of the restored cluster must not push out the one that has the discarded write.
@@ -239,7 +245,8 @@ async fn a_snapshot_of_etcd_is_restored_with_its_leases_and_users() {
     source.run_all(&format!("put a 1; put a 2; put gone 1; compaction 3; del gone; put leased 1 --ttl 600s; {USERS}"));
     let mut save = programs::command(programs::etcd_release("3.7", "etcdctl"));
     save.args(["--endpoints", member.client_address(), "--user=root:first", "snapshot", "save", "etcd.db"]);
-    assert!(save.current_dir(home.path()).output().unwrap().status.success());
+    let saved = save.args(["--dial-timeout=60s", "--command-timeout=60s"]).current_dir(home.path()).output().unwrap();
+    assert!(saved.status.success(), "{saved:?}");
 
     home.run("restore etcd.db --yes", 0);
     let keys = |home: &Home| serde_json::from_str::<Value>(&home.run("get  --prefix -w json --user root:first", 0));

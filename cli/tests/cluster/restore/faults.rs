@@ -40,7 +40,7 @@ fn back_up(home: &Home) {
 
 /// Returns the values of `a` and `z` at one member.
 fn ends(home: &Home, endpoint: &str) -> String {
-    let get = |key| home.run(&format!("get {key} --print-value-only --endpoints={endpoint} --command-timeout=60s"), 0);
+    let get = |key| home.stdout(&format!("get {key} --print-value-only --endpoints={endpoint} --command-timeout=60s"));
     (get("a") + &get("z")).replace('\n', " ")
 }
 
@@ -65,7 +65,7 @@ fn a_killed_command_leaves_the_old_data_or_the_new_and_can_be_repeated() {
         restore.kill().unwrap();
         restore.wait().unwrap();
         // One read sees one state, even if a commit is still in flight.
-        let all = home.run("get a { --print-value-only", 0);
+        let all = home.stdout("get a { --print-value-only");
         let values = Vec::from_iter(all.lines());
         assert!(values.len() == 42 && values[0] == values[41], "{} and {}", values[0], values[values.len() - 1]);
 
@@ -98,7 +98,7 @@ fn a_restore_outlasts_a_killed_member_which_then_catches_up() {
         restart(&mut cluster, victim);
         cluster.endpoints().iter().for_each(|endpoint| assert_eq!(ends(&home, endpoint), "old old "));
     }
-    assert_eq!(home.run("alarm list", 0), "");
+    assert_eq!(home.stdout("alarm list"), "");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_cluster_that_has_shrunk_is_restored_although_its_members_have_the_former_li
     (0..3).for_each(|member| cluster[member].process.kill());
     (0..3).for_each(|member| restart(&mut cluster, member));
     cluster.endpoints()[..3].iter().for_each(|endpoint| assert_eq!(ends(&home, endpoint), "old old "));
-    assert_eq!(home.run("member list", 0).lines().count(), 3);
+    assert_eq!(home.stdout("member list").lines().count(), 3);
 }
 
 /// Relays the socket `relay.sock` to the member. Once a restore has saved the present state, the relay calls `fault` before
