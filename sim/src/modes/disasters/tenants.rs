@@ -1,7 +1,8 @@
 //! The trial of the prefix quotas: a noisy and a quiet tenant share a cluster whose rules, history and members keep changing.
 //!
-//! Writes arrive in bursts. An accepted write must fit into a state that its member may have had before the burst, so a tenant
-//! exceeds a limit only by its writes in flight. A refused write must not fit into the state after its burst.
+//! Writes arrive in bursts. An accepted write must fit into a state that its member may have had before that write, so a tenant
+//! exceeds a limit only by its writes in flight. A refused write must not fit into some state of its burst. That need not be the
+//! last one, because a smaller value frees live bytes.
 
 use std::collections::BTreeMap;
 
@@ -165,26 +166,32 @@ impl Trial<'_> {
 
     /// Sends writes at the same time, and checks their results.
     fn burst(&mut self) -> Outcome {
-        let (before, writes) = (self.model.clone(), self.draw_writes());
+        let writes = self.draw_writes();
         let calls = Vec::from_iter(writes.iter().map(|write| self.send(write)));
         // A stalled applier continues once its member has had the time to answer from its old state.
         self.cluster.run_for(self.cluster.knobs.heartbeat * u64::from(!self.stale.is_empty()))?;
         self.cluster.nodes.iter_mut().for_each(|node| node.stall = Stall::Never);
-        let mut refused = Vec::new();
+        let (mut accepted, mut refused) = (BTreeMap::new(), Vec::new());
         for (write, call) in writes.iter().zip(calls) {
             match self.receive(write, call)? {
                 Ok(revision) => {
-                    let fits = self.stale.iter().chain([&before]).any(|state| state.allows(&write.puts));
-                    require!(fits, "{write:?} exceeds one of {:?}", before.rules);
-                    write.puts.iter().for_each(|put| self.model.put(put, revision));
+                    require!(accepted.insert(revision, write).is_none(), "two writes have revision {revision}");
                 }
                 Err(status) => refused.push((write, status)),
             }
         }
+        let mut states = vec![self.model.clone()];
+        for (revision, write) in accepted {
+            let fits = self.stale.iter().chain(&states).any(|state| state.allows(&write.puts));
+            require!(fits, "{write:?} exceeds one of {:?}", self.model.rules);
+            write.puts.iter().for_each(|put| self.model.put(put, revision));
+            states.push(self.model.clone());
+        }
         for (write, status) in refused {
             let is_noisy = write.puts[0].key.starts_with("/t/noisy/");
-            let is_right = is_noisy && status.code == Code::ResourceExhausted && !self.model.allows(&write.puts);
-            require!(is_right, "{write:?} is within {:?}, but fails with {status:?}", before.rules);
+            let is_too_large = states.iter().any(|state| !state.allows(&write.puts));
+            let is_right = is_noisy && status.code == Code::ResourceExhausted && is_too_large;
+            require!(is_right, "{write:?} is within {:?}, but fails with {status:?}", self.model.rules);
         }
         Ok(())
     }
