@@ -89,6 +89,12 @@ impl Driver {
         &self.replica
     }
 
+    /// Returns whether a request with which the driver clears this member's NOSPACE alarm waits for its answer.
+    #[must_use]
+    pub fn is_clearing_alarm(&self) -> bool {
+        self.quota_alarm.as_ref().is_some_and(QuotaAlarm::is_waiting)
+    }
+
     /// The latest time at which the next turn must run.
     #[must_use]
     pub fn deadline(&self) -> Instant {

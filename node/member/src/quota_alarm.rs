@@ -101,6 +101,11 @@ impl QuotaAlarm {
         Some((RequestId(FIRST_REQUEST.0 + self.requests), request))
     }
 
+    /// Returns whether the latest request waits for its answer.
+    pub(crate) fn is_waiting(&self) -> bool {
+        matches!(self.step, Step::Reading | Step::Clearing)
+    }
+
     /// Takes the answer to the latest request.
     pub(crate) fn answered(&mut self, now: Instant, has_succeeded: bool) {
         self.step = match self.step {

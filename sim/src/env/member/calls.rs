@@ -200,10 +200,11 @@ impl Process {
         RequestId(self.requests)
     }
 
-    /// How many requests the driver has not answered yet.
+    /// How many requests the driver has not answered yet, including its own for the NOSPACE alarm.
     #[must_use]
     pub(crate) fn requests_waiting(&self) -> usize {
-        usize::try_from(self.requests - self.responses).expect("they fit in memory")
+        let brought = usize::try_from(self.requests - self.responses).expect("they fit in memory");
+        brought + usize::from(self.driver.is_clearing_alarm())
     }
 
     fn wait(&mut self, call: ActiveCall, request: Request) {
