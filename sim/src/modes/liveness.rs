@@ -29,8 +29,8 @@
 //! - Uplinks, distances and loads are unequal. Compared with the same run without handovers, at most a quarter more
 //!   puts fail, plus those of one experiment. A leader that fails no put stays, and the last leader is not slower than
 //!   the first.
-//! - A member with a priority has a thin uplink, and all clients use one follower. It leaves within 45 s if puts keep
-//!   failing, and does not return under that load.
+//! - A member with a priority has a thin uplink, and all clients use one follower. It leaves within 20 s, and does not
+//!   return under that load.
 //! - All uplinks are slow, and an operator undoes the experiment. The leader does not repeat it.
 //! - A member with a priority is cut off or slow for a while. It leads within 55 s of its repair, and that handover
 //!   fails no put.

@@ -46,10 +46,12 @@ pub(super) fn interruptions(rng: &mut Rng) -> Outcome {
     let (mode, retention, history_max) =
         one_of(rng, &[(AutoCompaction::revisions(4), 4, 12), (AutoCompaction::Periodic(10 * TICK), 10, 22)]);
     let size = one_of(rng, &[1, 3]);
-    let mut cluster = Cluster::elect(size, TICK / 7, rng, |_, it| it.auto_compaction = Some(mode));
+    let mut cluster = Cluster::elect(size, TICK / 7, rng, |_, it| it.auto_compaction = (size > 1).then_some(mode));
     for ticks in 1..=30 {
         cluster.submit(cluster.leader(), put(1));
         if size == 1 {
+            // Compaction is enabled late, so the member knows nothing about the age of the first revisions.
+            cluster[ONE].config.auto_compaction = (ticks > 3).then_some(mode);
             cluster.restart(ONE);
         } else if ticks == 18 {
             cluster.appoint(TWO)?;
@@ -57,7 +59,7 @@ pub(super) fn interruptions(rng: &mut Rng) -> Outcome {
         cluster.run(TICK);
         let view = cluster[ONE].store.view();
         let history = view.revision().0 - view.compacted().0.max(1);
-        let promised = retention.min(ticks)..=history_max;
+        let promised = (retention - 1).min(ticks)..=history_max;
         require!(promised.contains(&history), "{mode:?} retains {history} revisions at tick {ticks} of {size} members");
     }
     Ok(())

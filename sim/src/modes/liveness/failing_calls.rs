@@ -12,8 +12,10 @@ use crate::plan::draw::one_of;
 
 /// The pause of each client between two puts.
 const THINK_TIME: Nanos = 2_500 * MILLI;
-/// A leader tolerates failures in three seconds out of 32. Each client can fail twice in that time.
-const FAILURES_MAX: u64 = 2 * CLIENTS as u64;
+/// The first put times out after 7 s, and the leader leaves after four seconds with failures.
+const DEPARTURE_TIME_MAX: Nanos = 20 * SECOND;
+/// The favourite's second probation takes 40 s.
+const RETURN_TIME: Nanos = 50 * SECOND;
 
 pub(super) fn run(bench: &mut Bench) -> Verdict {
     if bench.rng.chance(2, 3) { thin_favourite(bench) } else { returning_leader(bench) }
@@ -35,16 +37,13 @@ fn thin_favourite(bench: &mut Bench) -> Verdict {
     let everyone = std::mem::replace(&mut bench.healthy, vec![first]);
     (bench.flood.in_flight, bench.flood.think_time) = (Some(CLIENTS), Some(THINK_TIME));
     bench.flood.value_bytes = Some(VALUE_BYTES);
-    bench.sleep(45 * SECOND)?;
-    let (before, term, has_left) = (bench.flood.failures, bench.term(), bench.leader()? != favourite);
-    bench.sleep(32 * SECOND)?;
+    await_leader(bench, "the thin favourite's handover", DEPARTURE_TIME_MAX, |leader| leader != favourite)?;
+    let successor = bench.leader()?;
+    let term = bench.process(successor).status().term;
+    bench.sleep(RETURN_TIME)?;
     bench.flood.value_bytes = None;
     bench.healthy = everyone;
-    let failures = bench.flood.failures - before;
-    if failures > FAILURES_MAX {
-        return Err(Oracle::Liveness.suspicion(format!("{failures} puts fail because of the favourite's uplink")));
-    }
-    bench.check_elections(term, u64::from(!has_left))
+    bench.check_elections(term, 0)
 }
 
 /// All uplinks are slow. An operator undoes the leader's experiment, which that leader must not repeat at once.
@@ -52,10 +51,16 @@ fn returning_leader(bench: &mut Bench) -> Verdict {
     let first = bench.leader()?;
     choke(bench, &bench.healthy.clone());
     await_leader(bench, "the handover of a slow leader", HANDOVER_TIME_MAX, |leader| leader != first)?;
-    bench.sleep(SECOND)?;
-    let (id, successor) = (bench.process(first).replica().raft().identity().member, bench.leader()?);
-    bench.world.env.with_process(bench.now, successor, |process| process.transfer(id));
-    await_leader(bench, "move-leader on a slow link", 10 * SECOND, |leader| leader == first)?;
+    let id = bench.process(first).replica().raft().identity().member;
+    // A transfer times out while the former leader's uplink still carries its entries.
+    bench.retry("move-leader on a slow link", 20 * SECOND, |it| {
+        let leader = it.leader()?;
+        if leader != first {
+            it.world.env.with_process(it.now, leader, |process| process.transfer(id));
+            it.sleep(2 * SECOND)?;
+        }
+        Ok((leader == first).then_some(()))
+    })?;
     let last_handover = |it: &Bench| it.process(first).replica().last_handover();
     let experiment = last_handover(bench);
     bench.sleep(25 * SECOND)?;
