@@ -7,7 +7,7 @@ use quorate_core::error::Error;
 use quorate_core::request::*;
 use quorate_core::rng::Rng;
 use quorate_core::{Blob, LeaseId, Revision, Ttl};
-use quorate_jepsen::history::{Event, History, Observation, Op, OpId, Response, Status};
+use quorate_jepsen::history::{Event, History, Observation, Op, OpId, Operation, Response, Status};
 use quorate_jepsen::witness::{Checker, Failure, Rule, Watermarks, Witness, check};
 
 use crate::support::{BUSY, Shape, history};
@@ -32,6 +32,7 @@ fn piecewise(whole: &History, seed: u64, interval: u64) -> Piecewise {
     let (mut rng, mut checker, mut history) = (Rng::new(seed), Checker::default(), History::new());
     let mut last: BTreeMap<u64, OpId> = BTreeMap::new();
     let mut result = Piecewise { verdict: checker.check(&history), checkpoints: 0, retained_max: 0 };
+    let is_pending_restore = |it: &Operation| matches!(it.op, Op::Restore(_)) && it.status == Status::Pending;
     let mut now = 0;
     for turn in whole.events() {
         match *turn {
@@ -72,6 +73,7 @@ fn piecewise(whole: &History, seed: u64, interval: u64) -> Piecewise {
                         result.retained_max = result.retained_max.max(history.operations().count());
                     }
                 }
+                Err(Failure::Undecided(_)) if history.operations().any(|(_, it)| is_pending_restore(it)) => {}
                 failure => {
                     result.verdict = failure;
                     return result;

@@ -19,6 +19,8 @@ struct LeaseRecord {
     pending_grant: Option<Revision>,
     /// How many grants there may have been.
     grants_max: usize,
+    /// How many of them were restores.
+    restores: usize,
     /// When the first answered grant was answered, as an event index.
     first_granted: Option<u32>,
     /// Positions of answered revokes; ascending.
@@ -51,7 +53,10 @@ impl Leases {
             }
             (Op::Restore(backup), Status::Returned(Response::Restore(revision))) => {
                 self.restores.insert(*revision);
-                backup.leases.iter().for_each(|lease| self.record_grant(lease.id, *revision, operation));
+                for lease in &backup.leases {
+                    self.record_grant(lease.id, *revision, operation);
+                    self.by_id.entry(lease.id).or_default().restores += 1;
+                }
             }
             (Op::LeaseGrant { id: Some(lease), .. }, Status::Pending) => {
                 let record = self.by_id.entry(*lease).or_default();
@@ -138,7 +143,7 @@ impl Leases {
     /// Whether `lease` can have been granted after its last end before `revision`, and not after `latest`.
     fn may_exist(&self, lease: LeaseId, revision: Revision, latest: Revision) -> bool {
         let record = self.by_id.get(&lease);
-        let is_new = record.is_none_or(|record| record.grants_max == 0 && record.last_end(revision).is_none());
+        let is_new = record.is_none_or(|record| record.is_new(revision));
         let restored = self.restores.range(..=revision).next_back().copied();
         record.is_some_and(|record| record.may_exist(revision, latest, restored))
             || (is_new && self.pending_unnamed_grant.is_some_and(|after| after <= latest))
@@ -202,6 +207,12 @@ impl LeaseRecord {
         let granted = self.grants[..self.grants.partition_point(|grant| *grant <= latest)].last();
         granted.is_some_and(|grant| Some(*grant) >= self.last_end(revision).max(restored))
             || self.pending_grant.is_some_and(|after| after <= latest)
+    }
+
+    /// Whether nothing before `revision` shows where it comes from. A later restore may bring back a lease of any origin.
+    fn is_new(&self, revision: Revision) -> bool {
+        let was_restored = self.grants.first().is_some_and(|grant| *grant <= revision);
+        self.grants_max == self.restores && !was_restored && self.last_end(revision).is_none()
     }
 
     /// Its last end before `revision`.

@@ -192,8 +192,8 @@ oracles! {
         "final_phase/outage.rs",
         "final_phase/overdue.rs",
         "modes/liveness/bench.rs", "modes/liveness/black_hole.rs", "modes/liveness/dead_connections.rs",
-        "modes/liveness/experiments.rs", "modes/liveness/lasting_faults.rs", "modes/liveness/placement.rs",
-        "modes/liveness/services.rs", "modes/liveness/small_disk.rs",
+        "modes/liveness/experiments.rs", "modes/liveness/failing_calls.rs", "modes/liveness/lasting_faults.rs",
+        "modes/liveness/placement.rs", "modes/liveness/services.rs", "modes/liveness/small_disk.rs",
         "migration/operator.rs",
         "migration/operator/drills.rs",
         "migration/operator/stalemate.rs",
@@ -209,6 +209,7 @@ oracles! {
         "final_phase/drills/overload.rs",
         "final_phase/drills/snapshot.rs",
         "modes/liveness/bench.rs",
+        "modes/liveness/failing_calls.rs",
         "oracles/repeated_snapshots.rs",
     ],
     /// A leader that serves later requests does not let an earlier request time out.
