@@ -56,22 +56,37 @@ fn config_of(context: &Context, name: &str) -> Result<Config> {
     Context { program: context.program.clone(), args, vars, target, ..*context }.config()
 }
 
-/// Returns a finding if the command has used the endpoints of a context, and `context update` would change them.
-pub(super) fn finding(context: &Context, config: &Config, examined: &Examined, records: &Records) -> Option<Finding> {
+/// How a context differs from its cluster.
+pub(super) enum Difference {
+    /// The context lists a silent endpoint that belongs to no member.
+    Stale(Finding),
+    /// All its endpoints work, so the difference may be intended. The text is a note.
+    Partial(String),
+}
+
+/// Returns a difference if the command has used the endpoints of a context, and `context update` would change them.
+pub(super) fn difference(
+    context: &Context,
+    config: &Config,
+    examined: &Examined,
+    records: &Records,
+) -> Option<Difference> {
     let (name, [cluster]) = (context.target.used()?, &examined.clusters[..]) else { return None };
     let settings = Store::find(&context.vars).ok()?.load(name).ok()?;
     if *settings.get("endpoints")? != config.endpoints.join(",") {
         return None;
     }
-    let Changes { added, removed, is_direct, .. } = Changes::new(config, cluster, records);
+    let Changes { added, mut removed, is_direct, .. } = Changes::new(config, cluster, records);
+    // An endpoint that responds may be a load balancer.
+    removed.retain(|endpoint| !cluster.endpoints.contains(endpoint));
     let lacks = (!added.is_empty()).then(|| format!("lacks {}", added.join(", ")));
     let lists = (!removed.is_empty()).then(|| format!("still lists {}", removed.join(", ")));
     let difference = lacks.into_iter().chain(lists).reduce(|lacks, lists| format!("{lacks}, and {lists}"))?;
-    is_direct.then(|| Finding {
-        subject: format!("context {name}"),
-        kind: "context",
-        problem: format!("differs from the cluster's members: it {difference}"),
-        advice: format!("run {} context update {}", context.program.name, shell::word(name)),
+    let problem = format!("differs from the cluster's members: it {difference}");
+    let advice = format!("run {} context update {}", context.program.name, shell::word(name));
+    is_direct.then(|| match removed.is_empty() {
+        true => Difference::Partial(format!("The context {name} {problem}. To add them, {advice}.")),
+        false => Difference::Stale(Finding { subject: format!("context {name}"), kind: "context", problem, advice }),
     })
 }
 

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use quorate_doctor::checkup::{Checkup, Outcome};
 
 use crate::client::{Client, Config};
+use crate::commands::context_update::Difference;
 use crate::commands::examine::{Records, catch_up, examine_all, reports};
 use crate::commands::setup::fetch_setups;
 use crate::commands::upgrade::pending;
@@ -75,10 +76,14 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     }
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
-    let stale_context = context_update::finding(context, client.config(), &examined, &records);
+    let difference = context_update::difference(context, client.config(), &examined, &records);
     let checkup = Checkup { examined, records, setups, certificates, own_certificates, archives, now: expiry::now() };
-    let Outcome { mut findings, notes: of_checks, is_complete } = checkup.run();
-    findings.extend(stale_context);
+    let Outcome { mut findings, notes: mut of_checks, is_complete } = checkup.run();
+    match difference {
+        Some(Difference::Stale(finding)) => findings.push(finding),
+        Some(Difference::Partial(note)) => of_checks.push(note),
+        None => {}
+    }
     let report = Diagnosis {
         members,
         findings,

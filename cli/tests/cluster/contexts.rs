@@ -80,6 +80,7 @@ async fn a_context_follows_the_members_of_its_cluster() {
 
     home.run(&format!("context set c --endpoints {m1}"), 0);
     assert!(doctor().contains(&format!("it lacks {m2}, {m3}")), "{}", doctor());
+    assert!(!is_stale(), "a context may list only some members");
     home.check(&format!("context update c --endpoints {m2}"), 128, "remove --endpoints");
     let added = home.run("ETCDCTL_ENDPOINTS=unix:other context update c", 0);
     assert_eq!(added, format!("Added {m2} to the context c.\nAdded {m3} to the context c.\n"));
