@@ -102,7 +102,10 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
         Ok(done) => done,
         Err(failure) => settle(&transfer, failure).await?,
     };
-    context.printer.show(&Report { program: context.invocation(), keys: snapshot.keys, done, saved })
+    // The v2 API has its own users, which a restore replaces unless they are in use.
+    let may_have_changed_users = done.replaced_users || snapshot.has_v2_auth;
+    let report = Report { program: context.invocation(), keys: snapshot.keys, done, saved, may_have_changed_users };
+    context.printer.show(&report)
 }
 
 /// Keeps the password prompt from reading a backup on stdin.
@@ -165,6 +168,7 @@ struct Report {
     done: Done,
     /// The file with the previous state.
     saved: Option<PathBuf>,
+    may_have_changed_users: bool,
 }
 
 impl Show for Report {
@@ -172,7 +176,7 @@ impl Show for Report {
         out.line(format!("Restored {}. The cluster is at revision {}.", count_keys(self.keys), self.done.revision));
         if let Some(saved) = &self.saved {
             let (file, users) =
-                (saved.to_string_lossy(), if self.done.replaced_users { " --replace-users" } else { "" });
+                (saved.to_string_lossy(), if self.may_have_changed_users { " --replace-users" } else { "" });
             out.line(format!("To undo this, run: {} restore {}{users}", self.program, shell::word(&file)));
         }
     }

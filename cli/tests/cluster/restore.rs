@@ -190,6 +190,20 @@ async fn the_root_of_the_v2_api_can_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn undoing_a_restore_also_ends_the_v2_authentication_that_it_has_brought() {
+    let (home, server) = start(&["--enable-v2"]).await;
+    let v2 = format!("ETCDCTL_API=2 --endpoints={} --timeout=60s --total-timeout=60s", server.endpoint);
+    home.run_all(&format!("{v2} user add root:pw; {v2} auth enable; snapshot save backup.db --user root:pw"));
+    home.run_all(&format!("{v2} --username=root:pw auth disable; {USERS}"));
+    let output = home.run("restore backup.db --yes --user root:first", 0);
+    assert!(output.contains("The v2 API will require a login"), "{output}");
+    let lists_users = || home.command(&format!("{v2} user list")).output().unwrap().status.success();
+    assert!(!lists_users());
+    home.undo(&output, " --user root:first");
+    assert!(lists_users());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_awaits_a_restore_accepts_the_context_of_the_lost_one() {
     let ((lost, _server), home) = (start(&[]).await, Home::new());
     let path = home.path().display();

@@ -75,6 +75,9 @@ impl<'a> Plan<'a> {
             lines.push(format!("The backup lacks the lease of {keys}, which will not expire."));
         }
         lines.extend(self.users().map(str::to_owned));
+        if snapshot.has_v2_auth {
+            lines.push("The v2 API will require a login. If it does not yet, it gets the backup's users.".to_owned());
+        }
         lines
     }
 

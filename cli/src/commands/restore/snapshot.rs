@@ -28,6 +28,7 @@ pub(super) struct Snapshot {
     /// The time of a state from an archive.
     pub(super) time: Option<String>,
     pub(super) has_auth: bool,
+    pub(super) has_v2_auth: bool,
     /// The number of keys whose lease does not exist.
     pub(super) detached: usize,
     /// The task of a former workspace, which exits the process after a signal.
@@ -52,7 +53,8 @@ impl Snapshot {
     fn read(file: DiskFile) -> std::result::Result<Self, SnapshotError> {
         let file = EtcdFile::open(file)?;
         let import = file.import(LogIndex(1), Term(1))?;
-        let backup = Backup::new(&file, &import, &file.v2()?)?;
+        let v2 = file.v2()?;
+        let backup = Backup::new(&file, &import, &v2)?;
         Ok(Self {
             size: backup.size(),
             keys: backup.keys(),
@@ -60,6 +62,7 @@ impl Snapshot {
             newest: backup.revision(),
             time: None,
             has_auth: import.auth.enabled,
+            has_v2_auth: v2.auth().is_enabled(),
             detached: backup.detached(),
             exit_on_signal: None,
             contents: Arc::new(Mutex::new((file, backup))),
