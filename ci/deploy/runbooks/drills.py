@@ -264,6 +264,9 @@ def lost_cluster(cluster: Cluster, rng: random.Random) -> None:
     follow("archive-restore")
     wait_until_archived()
     assert set(TIMELINE.findall(follow("archive-check"))) > set(TIMELINE.findall(listing)), "there is no new timeline"
+    # Later drills restart single members without the flag, and doctor reports members that differ.
+    layout.stop_all()
+    layout.start_all()
 
 
 def crash(cluster: Cluster, rng: random.Random) -> None:
