@@ -184,7 +184,7 @@ impl Record {
             }
             Ok(Response::Outcome(OperationResult::Restore(status))) => match **status {
                 restore::Status::Done { revision, .. } => {
-                    self.set_revision(revision.0);
+                    self.set("revision", revision.0);
                     self.result = Verdict::Ok;
                 }
                 restore::Status::Checking | restore::Status::Staging { .. } => self.result = Verdict::Ok,
