@@ -19,6 +19,7 @@ use quorate_etcd::snapshot::EtcdFile;
 use quorate_storage::snapshot_file::DiskFile;
 use tonic::Code;
 
+use crate::auth::unary;
 use crate::process::{Node, cluster, http_get, wait_for};
 
 /// The size and the encoded chunks of a backup.
@@ -188,6 +189,8 @@ async fn empty_members_await_a_restore_even_after_a_restart_without_the_flag() {
         assert!(http_get(node.client_port, "/livez").ends_with("ok\n"));
         assert!(status(node, 0).await.awaits_restore);
     }
+    let add = pb::MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".into()], is_learner: true };
+    assert!(unary(nodes[0].channel().await, "", add).await.unwrap_err().message().starts_with(AWAITED));
     restore(&nodes[0], &saved).await;
     nodes[1].kill();
     nodes[1].start();

@@ -52,7 +52,6 @@ impl Method for pb::MemberAddRequest {
     /// The new member's ID.
     type Context = NodeId;
     const PATH: &'static str = "/etcdserverpb.Cluster/MemberAdd";
-    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access(_: &NodeId) -> Access<'_> {
         Access::Command
@@ -100,7 +99,6 @@ impl Method for pb::MemberUpdateRequest {
     type Reply = pb::MemberUpdateResponse;
     type Context = ();
     const PATH: &'static str = "/etcdserverpb.Cluster/MemberUpdate";
-    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access((): &()) -> Access<'_> {
         Access::Command
