@@ -52,8 +52,8 @@ fn one_follower_without_room_ends_the_restore() {
     let memory = |limit_bytes| Input::IndexMeasured(IndexUsage { limit_bytes, ..IndexUsage::default() });
     let member = cluster().follower();
     for (input, expected) in [
-        (disk(1049), Status::Failed(Failure::Disk { member, needed_bytes: 1050, free_bytes: 1049 })),
-        (disk(1050), Status::Staging { next: 0 }),
+        (disk(1249), Status::Failed(Failure::Disk { member, needed_bytes: 1250, free_bytes: 1249 })),
+        (disk(1250), Status::Staging { next: 0 }),
         (memory(99), Status::Failed(Failure::Memory { member, needed_bytes: 100, limit_bytes: 99 })),
         (memory(100), Status::Staging { next: 0 }),
     ] {
