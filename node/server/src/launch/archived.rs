@@ -82,7 +82,8 @@ fn explain(obstacle: &Obstacle, config: &MemberConfig, archive: &Prepared) -> St
     };
     format!(
         "{data_dir} holds no member, but the archive {url} {finding}. Check --data-dir and its mount, and start the other \
-         members. If every member is lost, run `quoratectl restore` with the archive. To start an empty cluster on purpose, \
+         members. If they have data and this member does not join them, delete its data directory and restart it. If \
+         every member is lost, run `quoratectl restore` with the archive. To start an empty cluster on purpose, \
          delete the new data directories, and use another {other}"
     )
 }
