@@ -1,7 +1,20 @@
 //! The rules by which each minor version of etcd applies its log, as far as the versions differ.
 //!
 //! etcd's files name the cluster's minor version, but not the patch release. Where patch releases differ, these are the
-//! rules of 3.4.23, which Debian ships, and of the latest releases of 3.5, 3.6 and 3.7.
+//! rules of 3.4.23, which Debian ships, and of the latest releases of 3.5, 3.6 and 3.7. For example, 3.5.21 applies a
+//! nested put that lacks a permission, but the replay rejects it.
+//!
+//! etcd logs a request before it decides whether to accept it, so each entry is decided by the rules of the cluster
+//! version that was in force at that entry, and not by Quorate's own. For example, the replay applies a txn that puts
+//! and deletes one key, and before 3.7, one with a top-level range at a compacted revision.
+//!
+//! These quirks of some versions of etcd are not reproduced:
+//!
+//! - The replay checks permissions during an alarm. It enforces both NOSPACE and CORRUPT, whereas 3.5 enforces only the
+//!   later one, and it keeps either in force when the other is cleared.
+//! - A repeated grant to a role with more than 12 permissions can have another result, because etcd's order is then
+//!   undefined.
+//! - etcd raises its auth revision for a `hashedPassword` that is not base64, if the user has no password.
 
 use super::Unsupported;
 use crate::version::Version;
