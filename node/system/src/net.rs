@@ -1,7 +1,8 @@
 //! Listens, resolves and dials for the server, the proxies and `quoratectl`.
 //!
 //! Deployments of etcd rely on the behavior of Go's `net` package, which differs from that of Rust's standard library.
-//! `docs/reference/network.md` lists the rules. Clippy forbids the standard functions in the packages that use this module.
+//! `docs/reference/network.md` has the main rules. Clippy forbids the standard functions in the packages that use
+//! this module.
 
 mod dial;
 mod hosts;

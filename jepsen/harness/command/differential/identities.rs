@@ -1,7 +1,10 @@
 //! Normalises the identities that servers choose and that differ between any two clusters: IDs, addresses, the first
 //! term and tokens. Each is replaced by a value that both clusters share. Everything else is compared as it is.
 //!
-//! `docs/reference/differences.md` says for each of them why no client can depend on it.
+//! No client can depend on these values. Cluster and member IDs follow from each cluster's addresses, and etcd derives
+//! tokens and lease IDs from random numbers or the time. Terms and leaders depend on random election timeouts, and Raft
+//! indexes and database sizes also on the timing of disk commits. `Hash` and `Snapshot` cover etcd's member IDs, so
+//! only `HashKV` is compared exactly. etcd lists leases and a lease's keys, and notifies watchers, in random order.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
