@@ -138,8 +138,11 @@ impl Replica {
             let (needed_bytes, limit_bytes) = (stage.size.index_bytes, index.limit_bytes);
             return Some(Failure::Memory { member, needed_bytes, limit_bytes });
         }
-        let missing_bytes = stage.size.bytes.saturating_sub(stage.bytes).saturating_mul(Knob::SentByteWeight.or(1_u64));
-        let needed_bytes = disk.needed_bytes.saturating_add(missing_bytes);
+        // After the commit, the member also keeps room to delete and compact all the new keys.
+        let reserve_bytes = stage.size.index_bytes.saturating_mul(2).min(stage.size.bytes);
+        let missing_bytes = stage.size.bytes.saturating_sub(stage.bytes).saturating_add(reserve_bytes);
+        let needed_bytes =
+            disk.needed_bytes.saturating_add(missing_bytes.saturating_mul(Knob::SentByteWeight.or(1_u64)));
         let is_measured = disk.needed_bytes > 0;
         let is_short = disk.free_bytes < if has_accepted { disk.needed_bytes } else { needed_bytes };
         (is_measured && is_short).then_some(Failure::Disk { member, needed_bytes, free_bytes: disk.free_bytes })
