@@ -70,15 +70,11 @@ impl View {
         is_wanted: &dyn Fn(&Blob) -> bool,
     ) -> Result<(Vec<RevisionEvents>, Revision), Error> {
         let (mut found, last) = self.history_without_values(rows, revisions, limits, previous, is_wanted)?;
-        for revision in found.iter_mut().filter(|revision| !previous && revision.revision > self.floor) {
-            revision.events = revision.events.drain(..).map(|event| self.with_previous(event)).collect();
-        }
         self.read_values(rows, &mut found);
         Ok((found, last))
     }
 
-    /// Returns the result of [`View::history_within`] with empty values. Unless `previous` is set, the events also lack
-    /// their previous revisions, each of which costs a lookup in the index.
+    /// Returns the result of [`View::history_within`] with empty values.
     pub(crate) fn history_without_values(
         &self,
         rows: &dyn Rows,
@@ -120,8 +116,8 @@ impl View {
                 bytes += record.put.map_or(0, |put| u64::from(put.value_bytes));
                 let event = event(main, sub, record);
                 // A value below the floor is never returned, even if its rows still exist.
-                let event = if previous && main > self.floor { self.with_previous(event) } else { event };
-                bytes += event.previous_cost();
+                let event = if main > self.floor { self.with_previous(event) } else { event };
+                bytes += if previous { event.previous_cost() } else { 0 };
                 found.last_mut().expect("pushed above").events.push(event);
             }
             if bytes - earlier_bytes > revision_bytes_max {

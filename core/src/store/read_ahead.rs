@@ -32,22 +32,23 @@ impl ReadAhead {
         Overlay { ahead: self, rows }
     }
 
-    /// Loads the values of `events`, which cover the revisions `from..=last`, and the previous values that they name. If that
-    /// needs the backend, it also loads those of the events that `following` returns for a number of bytes.
+    /// Loads the values of `events`, which cover the revisions `from..=last`, and their `previous` values. If that needs the
+    /// backend, it also loads those of the events that `following` returns for a number of bytes.
     pub(crate) fn load(
         &mut self,
         (view, rows): (&View, &dyn Rows),
         (events, from, last): (&[RevisionEvents], Revision, Revision),
+        previous: bool,
         following: impl FnOnce(u64) -> Vec<RevisionEvents>,
     ) {
         let (start, end) = core::mem::replace(&mut self.previous_read, (from, last.next()));
         if !(start..=end).contains(&from) {
             self.used_bytes = 0;
         }
-        let mut wanted = puts(events);
+        let mut wanted = puts(events, previous);
         let places = Vec::from_iter(wanted.iter().map(place));
         if places.iter().any(|place| self.get(*place).is_none()) {
-            wanted.append(&mut puts(&following(self.used_bytes.saturating_mul(GROWTH))));
+            wanted.append(&mut puts(&following(self.used_bytes.saturating_mul(GROWTH)), previous));
             self.replace(view, rows, wanted);
         }
         self.used_bytes += places.iter().filter_map(|place| self.get(*place)).map(|it| it.len() as u64).sum::<u64>();
@@ -73,11 +74,11 @@ fn place((kv, sub): &(KeyValue, u32)) -> (Revision, u32) {
     (kv.mod_revision, *sub)
 }
 
-/// Returns the puts among `revisions`, and the puts that their events name as previous.
-fn puts(revisions: &[RevisionEvents]) -> Vec<(KeyValue, u32)> {
+/// Returns the puts among `revisions`, and the puts that their events replace if `previous` is set.
+fn puts(revisions: &[RevisionEvents], previous: bool) -> Vec<(KeyValue, u32)> {
     let mut puts = Vec::new();
     for event in revisions.iter().flat_map(|revision| &revision.events) {
-        if let Some((main, sub)) = event.previous {
+        if let Some((main, sub)) = event.previous.filter(|_| previous) {
             puts.push((KeyValue { mod_revision: main, ..event.kv.clone() }, sub));
         }
         if !event.deleted {

@@ -163,7 +163,7 @@ impl WatchedKeys {
         };
         let (mut events, last) = find(from, bytes_max)?;
         if last >= from {
-            ahead.load((view, rows), (&events, from, last), |bytes| match bytes.min(self.ahead_bytes_max) {
+            ahead.load((view, rows), (&events, from, last), previous, |bytes| match bytes.min(self.ahead_bytes_max) {
                 bytes if bytes <= bytes_max => Vec::new(),
                 bytes => find(last.next(), bytes).expect("an earlier revision is not compacted").0,
             });
