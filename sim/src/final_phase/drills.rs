@@ -223,7 +223,7 @@ fn watcher_drill_step(
             Some(Revision(newest.0 - WATCHER_BACKLOG).max(oracles.history.compacted_revision).max(Revision(1)));
         actors.watch_clients.add_watchers(env, now, 0, vec![watcher]);
         // The member may first read the whole history for other watchers, one revision at a time.
-        *goal = Some((newest, now + newest.0.unsigned_abs() * drill_interval(env)));
+        *goal = Some((newest, now + oracles.history.revision_count() * drill_interval(env)));
         return Ok(Next::Write(0));
     };
     // An automatic compaction may cancel the watcher.

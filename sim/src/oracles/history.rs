@@ -36,6 +36,8 @@ pub(crate) struct ClientHistory {
     pub(crate) recorded_revision: Revision,
     /// The restores after `recorded_revision`.
     restores: VecDeque<Restored>,
+    /// The revision of the last restore, and the number of revisions that all restores have skipped.
+    last_restore: Option<(Revision, i64)>,
 }
 
 impl ClientHistory {
@@ -46,6 +48,7 @@ impl ClientHistory {
             compacted_revision: Revision(-1),
             recorded_revision: Revision(1),
             restores: VecDeque::new(),
+            last_restore: None,
         }
     }
 
@@ -100,7 +103,15 @@ impl ClientHistory {
         let id = self.recorded.invoke(client, now, Op::Restore(restored.backup.clone()));
         self.recorded.complete(id, now, Response::Restore(restored.revision));
         self.compacted_revision = self.compacted_revision.max(restored.revision);
+        let skipped = self.last_restore.map_or(0, |(_, skipped)| skipped) + restored.revision.0 - restored.before.0 - 1;
+        self.last_restore = Some((restored.revision, skipped));
         self.restores.push_back(restored);
+    }
+
+    /// Returns the number of revisions up to the newest known one, without those that restores have skipped.
+    pub(crate) fn revision_count(&self) -> u64 {
+        let (restored, skipped) = self.last_restore.unwrap_or((Revision(1), 0));
+        (self.newest_revision.max(restored).0 - skipped).unsigned_abs()
     }
 
     fn record_unknown(&mut self, env: &mut Env, id: OpId) {

@@ -107,7 +107,7 @@ impl RequiredCalls {
             Required::PhysicalCompaction => {
                 let revision = oracles.history.newest_revision;
                 invoke(oracles, op(Op::Compact(revision)));
-                timeout += 4 * revision.0.unsigned_abs() * drill_interval(env);
+                timeout += 4 * oracles.history.revision_count() * drill_interval(env);
                 wire::physical_compaction(revision)
             }
             Required::Status { .. } => encoded(Rpc::Status, &pb::StatusRequest {}),
