@@ -256,6 +256,7 @@ impl Oracles {
             env.machines[member].versions_read(),
             env.machines.len(),
         ))?;
+        self.deep_checks.observe_stage(member, published.view.restore().is_staging());
         if !self.deep_checks.are_rows_due(member, published.applied, published.view.compacted()) {
             return Ok(());
         }

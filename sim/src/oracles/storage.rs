@@ -18,8 +18,10 @@ const ROWS_CHECKED_EVERY: u64 = 199;
 pub(crate) struct DeepChecks {
     /// For each machine, whether its process has loaded a snapshot since the last turn of its driver.
     has_restored: Vec<bool>,
-    /// For each machine, whether it has loaded a snapshot since its rows were last checked.
+    /// For each machine, whether it has loaded a snapshot or ended a restore since its rows were last checked.
     has_new_rows: Vec<bool>,
+    /// For each machine, whether its state had a restore in progress when its applier was last idle.
+    was_staging: Vec<bool>,
     /// For each machine, the applied index at which its rows were last checked.
     rows_checked: Vec<LogIndex>,
     /// The highest revision up to which a member has finished a physical compaction, and the number of such revisions.
@@ -31,6 +33,7 @@ impl DeepChecks {
         Self {
             has_restored: vec![false; machines],
             has_new_rows: vec![false; machines],
+            was_staging: vec![false; machines],
             rows_checked: vec![LogIndex(0); machines],
             compactions: (Revision(0), 0),
         }
@@ -52,6 +55,11 @@ impl DeepChecks {
     /// Returns whether the member has loaded a snapshot since the last call.
     pub(crate) fn take_restored(&mut self, member: usize) -> bool {
         std::mem::take(&mut self.has_restored[member])
+    }
+
+    /// Makes the member's rows due when a restore has ended, before a restart or the next restore removes what it left.
+    pub(crate) fn observe_stage(&mut self, member: usize, is_staging: bool) {
+        self.has_new_rows[member] |= std::mem::replace(&mut self.was_staging[member], is_staging) && !is_staging;
     }
 
     /// Returns whether the member's rows are to be checked now. That happens at most once per index, because an applier
