@@ -54,15 +54,13 @@ def source_problems() -> Iterator[str]:
 
 
 def changelog_problems() -> Iterator[str]:
-    headings = re.findall(r"(?m)^## (?!Unreleased$)(.*)", read("CHANGELOG.md"))
-    for release in group("all"):
-        # Releases before 0.2.0 are named by commit.
-        starts = (f"{release.version} ({release.commit}, ", f"{release.commit} (")
-        if heading := next((it for it in headings if it.startswith(starts)), None):
-            headings.remove(heading)
-        else:
-            yield f"CHANGELOG.md lacks the heading '## {starts[0]}DATE)'"
-    yield from (f"{LIST} lacks the release '{heading}' of CHANGELOG.md" for heading in headings)
+    """Requires that the changelog's table has exactly the releases of the list."""
+    rows = set(re.findall(r"(?m)^\| ([\d.]+) \| (\w+) \| [\d-]+ \| (\d+) \|$", read("CHANGELOG.md")))
+    listed = {(release.version, release.commit, str(release.feature_level)) for release in group("all")}
+    for version, commit, level in sorted(listed - rows):
+        yield f"CHANGELOG.md lacks the row '| {version} | {commit} | DATE | {level} |'"
+    for version, commit, level in sorted(rows - listed):
+        yield f"{LIST} lacks release {version} ({commit}, level {level}) of CHANGELOG.md"
 
 
 def sample_problems() -> Iterator[str]:
