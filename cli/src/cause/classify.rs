@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io;
 
 use quorate_doctor::cause::{Cause, Problem};
+use quorate_doctor::kind;
 use quorate_system::net::LookupError;
 use quorate_tls::{Alert, HandshakeError, Refusal};
 use tonic::{Code, Status};
@@ -13,7 +14,7 @@ use crate::connection::{AddressError, ConnectError, NOT_HTTP2};
 /// Diagnoses a failed call.
 pub(crate) fn of_failed_call(status: &Status) -> Cause {
     let quoted = || Cause {
-        kind: "unreachable",
+        kind: kind::UNREACHABLE,
         problem: format!("fails calls: {}", status.message()),
         advice: "look for the reason in the server's log".to_owned(),
     };

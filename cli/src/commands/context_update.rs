@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_doctor::kind;
+
 use crate::client::{Config, address};
 use crate::commands::contexts::{named_or_current, say};
 use crate::commands::examine::{Records, examine_all, only_cluster};
@@ -86,7 +88,9 @@ pub(super) fn difference(
     let advice = format!("run {} context update {}", context.program.name, shell::word(name));
     is_direct.then(|| match removed.is_empty() {
         true => Difference::Partial(format!("The context {name} {problem}. To add them, {advice}.")),
-        false => Difference::Stale(Finding { subject: format!("context {name}"), kind: "context", problem, advice }),
+        false => {
+            Difference::Stale(Finding { subject: format!("context {name}"), kind: kind::CONTEXT, problem, advice })
+        }
     })
 }
 

@@ -10,6 +10,7 @@ use futures_util::future::{BoxFuture, Shared, join_all, select_ok};
 use quorate_api::etcdserverpb::{self as pb, MemberListRequest, StatusRequest};
 use quorate_api::quorate::upgrade::v1::LevelsRequest;
 pub(super) use quorate_doctor::cluster::Records;
+use quorate_doctor::kind;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
@@ -78,7 +79,7 @@ impl Examinations {
         cluster: u64,
         member: &pb::Member,
     ) -> std::result::Result<Answer, Cause> {
-        let silent = |problem: String, advice: &str| Cause { kind: "silent", problem, advice: advice.to_owned() };
+        let silent = |problem: String, advice: &str| Cause { kind: kind::SILENT, problem, advice: advice.to_owned() };
         if member.client_ur_ls.is_empty() {
             return Err(Cause::of_missing_urls());
         }
@@ -158,7 +159,7 @@ pub(super) fn several_clusters(count: usize) -> Failure {
 
 /// Returns whether an unusable endpoint may be a Quorate member that still serves its report.
 fn is_running(cause: &Cause) -> bool {
-    matches!(cause.kind, "starting" | DISK_SPACE | MEMORY | HALTED | DIVERGED | STALEMATE | LEARNER)
+    matches!(cause.kind, kind::STARTING | DISK_SPACE | MEMORY | HALTED | DIVERGED | STALEMATE | LEARNER)
 }
 
 /// Fetches the reports of the members that run Quorate, and returns them by member ID.
@@ -236,7 +237,11 @@ fn is_same(url: &str, endpoint: &str) -> bool {
 
 /// Diagnoses a member whose advertised `url` the client refuses to use.
 fn not_used(url: &str, refusal: Refusal) -> Cause {
-    Cause { kind: "silent", problem: format!("advertises {url}, but {refusal}"), advice: refusal.advice().to_owned() }
+    Cause {
+        kind: kind::SILENT,
+        problem: format!("advertises {url}, but {refusal}"),
+        advice: refusal.advice().to_owned(),
+    }
 }
 
 /// Diagnoses a failed call.

@@ -8,6 +8,8 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
+use quorate_doctor::kind;
+
 use crate::cause::Cause;
 use crate::client::Client;
 use crate::commands::examine::{Records, catch_up, examine_all};
@@ -235,7 +237,7 @@ impl Row {
                 (if member.id == leader { "leader" } else { follower }, problem)
             }
             Err(_) if member.is_unstarted() => ("unknown", Some("was added but has never started")),
-            Err(Cause { kind: kind @ ("starting" | HALTED | DIVERGED), problem, .. }) => {
+            Err(Cause { kind: kind @ (kind::STARTING | HALTED | DIVERGED), problem, .. }) => {
                 (*kind, Some(problem.as_str()))
             }
             Err(Cause { problem, .. }) => ("unknown", Some(problem.as_str())),

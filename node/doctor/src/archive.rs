@@ -8,6 +8,7 @@ use quorate_etcd::go;
 use quorate_member::archive::WallTime;
 
 pub use self::policy::Policy;
+use crate::kind;
 use crate::{Cluster, Examined, Finding, Member, Page};
 
 /// The largest tolerated age of the newest restorable point. The alert `QuorateArchiveBehind` has the same limit.
@@ -164,7 +165,8 @@ fn diagnose(members: &[Seen]) -> Vec<Finding> {
         return Vec::new();
     }
     let findings = members.iter().flat_map(|member| {
-        let finding = |(problem, advice)| Finding { subject: member.name.clone(), kind: "archive", problem, advice };
+        let finding =
+            |(problem, advice)| Finding { subject: member.name.clone(), kind: kind::ARCHIVE, problem, advice };
         // A refusal to upload plaintext also shows as a lag and a failure, whose advice would mislead.
         if let (Some((problem, advice)), Part::Writer { revision: 0, .. }) = (plaintext(member), member.part) {
             return vec![finding((problem, advice.to_owned()))];

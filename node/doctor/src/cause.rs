@@ -6,6 +6,8 @@ mod text;
 use std::fmt;
 
 pub use self::problem::Problem;
+use crate::kind;
+pub use crate::kind::{DISK_SPACE, MEMORY};
 
 /// The beginning of a member's description of its lack of disk space.
 pub(crate) const SHORT_OF_DISK: &str = "short of disk space";
@@ -13,14 +15,10 @@ pub(crate) const SHORT_OF_DISK: &str = "short of disk space";
 pub(crate) const SHORT_OF_MEMORY: &str = "short of memory";
 /// The beginning of the error of a member that has diverged.
 const DIVERGED: &str = "serves no clients, because its state";
-/// The [`Cause::kind`] of a member that is near a limit of its memory, or has reached it.
-pub const MEMORY: &str = "memory";
 /// The advice for an index that is too large.
 pub const SHRINK_INDEX: &str = "compact the history, delete keys or leases, or give the member more memory. After a \
                                 delete, put one small key and compact at that put's revision, or the deleted keys stay in the index. \
                                 The command reclaim does that";
-/// The [`Cause::kind`] of a member that lacks disk space.
-pub const DISK_SPACE: &str = "disk-space";
 
 /// The diagnosis of an endpoint that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +45,7 @@ impl Cause {
     /// Diagnoses a member that has no client URLs.
     pub fn of_missing_urls() -> Self {
         let advice = "start the member; if it is running, its log shows what it is waiting for";
-        Self::new("silent", "has not published any client URLs", advice)
+        Self::new(kind::SILENT, "has not published any client URLs", advice)
     }
 
     /// Diagnoses an entry of `errors` in a member's status.
@@ -56,11 +54,11 @@ impl Cause {
             true => Problem::ShortOfDisk(error.to_owned()).into(),
             false if error.starts_with(SHORT_OF_MEMORY) => Self::new(MEMORY, format!("is {error}"), SHRINK_INDEX),
             false if error.starts_with(DIVERGED) => Self::new(
-                "excluded",
+                kind::EXCLUDED,
                 error,
                 "keep the other members running and reachable; they rebuild this one. Then check its memory and disk",
             ),
-            false => Self::new("error", format!("reports: {error}"), "look for the reason in the member's log"),
+            false => Self::new(kind::ERROR, format!("reports: {error}"), "look for the reason in the member's log"),
         }
     }
 
@@ -86,6 +84,6 @@ impl Cause {
 
     /// The generic diagnosis, which quotes `detail`.
     pub fn unknown(detail: &str) -> Self {
-        Self::new("unreachable", format!("does not respond: {detail}"), "check the address and the server's log")
+        Self::new(kind::UNREACHABLE, format!("does not respond: {detail}"), "check the address and the server's log")
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_tls::pki::{InUse, Kind};
 
+use crate::kind;
 use crate::page::Series;
 use crate::{Finding, Page, expiry};
 
@@ -59,7 +60,7 @@ impl Sample {
         };
         let place = if file.is_empty() { String::new() } else { format!(" in {file}") };
         let problem = format!("{what} that {warning}: \"{subject}\"{place}");
-        Some(Finding { subject: who.to_owned(), kind: "certificate", problem, advice: advice.to_owned() })
+        Some(Finding { subject: who.to_owned(), kind: kind::CERTIFICATE, problem, advice: advice.to_owned() })
     }
 }
 

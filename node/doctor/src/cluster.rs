@@ -8,6 +8,7 @@ use quorate_api::etcdserverpb::{self as pb, StatusResponse};
 use crate::Page;
 use crate::cause::{Cause, SHORT_OF_DISK, SHORT_OF_MEMORY};
 use crate::expiry::WARNING_DAYS;
+use crate::kind;
 
 /// The largest tolerated clock difference between members. etcd warns at the same difference.
 const CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
@@ -201,7 +202,7 @@ pub fn own_errors(status: &StatusResponse) -> impl Iterator<Item = Cause> {
 impl Member {
     /// Whether the member was added, and nothing shows that it has been started.
     pub fn is_unstarted(&self) -> bool {
-        self.name.is_empty() && matches!(self.answer, Err(Cause { kind: "unreachable" | "silent", .. }))
+        self.name.is_empty() && matches!(self.answer, Err(Cause { kind: kind::UNREACHABLE | kind::SILENT, .. }))
     }
 
     /// The member's name, or its ID if it has no name yet.
@@ -232,7 +233,7 @@ pub fn diagnose(examined: &Examined) -> Vec<Finding> {
         let problem = format!("belong to {} clusters: {}", clusters.len(), list.collect::<Vec<_>>().join(", "));
         let advice = "pass only the endpoints of one cluster. If they should form one, keep one cluster, and add the other \
                       machines to it with member add and new data directories";
-        found.push(Finding::new("endpoints", "clusters", &problem, advice));
+        found.push(Finding::new("endpoints", kind::CLUSTERS, &problem, advice));
     }
     for cluster in clusters {
         let mut of_cluster = diagnose_cluster(cluster);
@@ -240,7 +241,7 @@ pub fn diagnose(examined: &Examined) -> Vec<Finding> {
         found.extend(of_cluster);
     }
     if let Some(Trouble { problem, advice }) = &examined.backups {
-        found.push(Finding::new("backups", "backup", problem, advice));
+        found.push(Finding::new("backups", kind::BACKUP, problem, advice));
     }
     found
 }
@@ -260,14 +261,14 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             Err(_) if member.is_unstarted() => {
                 add(
                     &member.label(),
-                    "unstarted",
+                    kind::UNSTARTED,
                     "was added but has never started".into(),
                     "start the member, or remove it",
                 );
             }
-            Err(cause @ Cause { kind: "unreachable", problem, advice }) => {
+            Err(cause @ Cause { kind: kind::UNREACHABLE, problem, advice }) => {
                 let restart = "check the member's log to see why it exited, then start it";
-                add(&member.label(), "silent", problem.clone(), if cause.is_refusal() { restart } else { advice });
+                add(&member.label(), kind::SILENT, problem.clone(), if cause.is_refusal() { restart } else { advice });
             }
             Err(Cause { kind, problem, advice }) => add(&member.label(), kind, problem.clone(), advice),
         }
@@ -283,7 +284,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
                 true => "a majority is running, so check the peer URLs and the network between the members",
                 false => "start a majority of the members, and check the network between them",
             };
-            add(member, "no-leader", "has no leader, so it cannot accept writes".into(), advice);
+            add(member, kind::NO_LEADER, "has no leader, so it cannot accept writes".into(), advice);
         }
     }
     for (id, alarm) in &cluster.alarms {
@@ -300,7 +301,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
                     .to_owned()
             }
         };
-        add(&subject, "alarm", format!("the {alarm} alarm is active"), &advice);
+        add(&subject, kind::ALARM, format!("the {alarm} alarm is active"), &advice);
     }
     let fastest = answers.iter().map(|(_, answer)| answer.took).min().unwrap_or_default();
     for (member, answer) in &answers {
@@ -308,29 +309,29 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         if !answer.has_caught_up && answer.status.leader != 0 && disk_shortage(&answer.status).is_none() {
             let index = answer.status.raft_applied_index;
             let problem = format!("lags behind the other members: its applied index is {index}");
-            add(member, "lagging", problem, "check the member's disk, CPU and network");
+            add(member, kind::LAGGING, problem, "check the member's disk, CPU and network");
         }
         if answer.took > fastest.saturating_add(SLOW_ANSWER) {
             let (took, fastest) = (answer.took.as_millis(), fastest.as_millis());
             let problem = format!("responds in {took} ms, while the fastest member responds in {fastest} ms");
-            add(member, "slow-member", problem, "check the member's CPU and network");
+            add(member, kind::SLOW_MEMBER, problem, "check the member's CPU and network");
         }
         if let Some(seconds) = answer.sync_seconds.filter(|seconds| *seconds > SLOW_SYNC_SECONDS) {
             let problem = format!("has a slow disk: the p99 latency of WAL fsyncs is about {seconds} s");
-            add(member, "slow-disk", problem, "move the data directory to a faster, dedicated disk");
+            add(member, kind::SLOW_DISK, problem, "move the data directory to a faster, dedicated disk");
         }
         if let Some(percent) = quota_percent(answer).filter(|percent| *percent >= QUOTA_PERCENT) {
             let problem = format!("has used {percent}% of its storage quota");
-            add(member, "quota", problem, &format!("raise --quota-backend-bytes, or {FREE_SPACE}"));
+            add(member, kind::QUOTA, problem, &format!("raise --quota-backend-bytes, or {FREE_SPACE}"));
         }
         match answer.certificate_days {
             Some(days) if days < 0 => {
-                add(member, "certificate", "has an expired certificate".into(), "renew the certificate");
+                add(member, kind::CERTIFICATE, "has an expired certificate".into(), "renew the certificate");
             }
             Some(days) if days < WARNING_DAYS => {
                 add(
                     member,
-                    "certificate",
+                    kind::CERTIFICATE,
                     format!("has a certificate that expires in {days} days"),
                     "renew the certificate",
                 );
@@ -340,7 +341,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
     }
     if let Some((ahead, behind, seconds)) = clock_difference(&answers) {
         let problem = format!("has a clock that is at least {seconds:.0} s ahead of {behind}'s");
-        add(ahead, "clock", problem, "synchronize both clocks with NTP");
+        add(ahead, kind::CLOCK, problem, "synchronize both clocks with NTP");
     }
     // During a migration from etcd, only members that run the same program are compared.
     for is_quorate in [true, false] {
@@ -348,7 +349,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         let versions = Vec::from_iter(alike.map(version).collect::<BTreeSet<_>>());
         if versions.len() > 1 {
             let problem = format!("has members with different versions: {}", versions.join(", "));
-            add("cluster", "versions", problem, "finish the upgrade");
+            add("cluster", kind::VERSIONS, problem, "finish the upgrade");
         }
     }
     // A negative quota means no limit, and 0 that the quota is unknown.
@@ -360,7 +361,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         let ((member, bytes), (other, _)) = (smallest, largest);
         let problem =
             format!("has a storage quota of {bytes} bytes, less than {other}, and stops all puts at that size");
-        add(member, "unequal-quotas", problem, "give all members the same --quota-backend-bytes");
+        add(member, kind::UNEQUAL_QUOTAS, problem, "give all members the same --quota-backend-bytes");
     }
     if voters > 0 && voters.is_multiple_of(2) {
         let failures = match (voters - 1) / 2 {
@@ -369,7 +370,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             more => format!("{more} failures"),
         };
         let problem = format!("has {voters} voters and tolerates {failures}, the same as with {}", voters - 1);
-        add("cluster", "even-voters", problem, "add or remove a member to get an odd number of voters");
+        add("cluster", kind::EVEN_VOTERS, problem, "add or remove a member to get an odd number of voters");
     }
     found
 }

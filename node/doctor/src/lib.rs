@@ -9,6 +9,7 @@ pub mod certificates;
 pub mod checkup;
 pub mod cluster;
 pub mod expiry;
+pub mod kind;
 pub mod migration;
 mod page;
 mod placement;

@@ -7,13 +7,7 @@ use quorate_etcd::peer::{Obstacle, Version};
 use serde_json::Value;
 
 use crate::Cause;
-
-/// The [`Cause::kind`] of a member that has stopped following etcd.
-pub const HALTED: &str = "halted";
-/// The [`Cause::kind`] of a member whose state differs from etcd's.
-pub const DIVERGED: &str = "diverged";
-/// The [`Cause::kind`] of a member whose log keeps etcd from electing a leader.
-pub const STALEMATE: &str = "stalemate";
+pub use crate::kind::{DIVERGED, HALTED, STALEMATE};
 
 /// The parsed page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

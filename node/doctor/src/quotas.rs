@@ -6,6 +6,7 @@ use quorate_member::service::quota::HIDDEN_PREFIX;
 
 use crate::Page;
 use crate::cause::Cause;
+use crate::kind;
 use crate::page::Series;
 
 /// A prefix is near its limit above this share, as in the alert `QuoratePrefixQuotaNearlyUsed`.
@@ -38,7 +39,7 @@ pub(crate) fn causes<'a>(reported: impl Iterator<Item = &'a NearLimit>) -> impl 
     }
     shares.into_iter().map(|(keys, share)| {
         Cause::new(
-            "prefix-quota",
+            kind::PREFIX_QUOTA,
             format!("has used {}% of the quota for {keys}", (share * 100.0) as u32),
             "run quota list and usage to find the keys. Delete some, compact their history, or raise the limit with quota set",
         )

@@ -6,6 +6,7 @@ use quorate_etcd::go::format_size;
 
 use crate::cause::{Cause, MEMORY, SHRINK_INDEX};
 use crate::cluster::{Answer, Cluster, Examined, Finding, Member, Records, disk_shortage, memory_shortage};
+use crate::kind;
 use crate::setup::{Peer, Setup};
 use crate::{Page, placement, quotas};
 
@@ -37,13 +38,15 @@ impl Setups {
         for cluster in &mut examined.clusters {
             let reports = self.0.range((cluster.id, 0)..=(cluster.id, u64::MAX));
             for member in &mut cluster.members {
-                let Err(cause @ Cause { kind: "unreachable" | "silent", .. }) = &mut member.answer else { continue };
+                let Err(cause @ Cause { kind: kind::UNREACHABLE | kind::SILENT, .. }) = &mut member.answer else {
+                    continue;
+                };
                 let seen = reports.clone().flat_map(|(_, it)| &it.setup.peers).filter(|peer| peer.id == member.id);
                 let urls =
                     records.get(&(cluster.id, member.id)).map(|it| it.client_ur_ls.join(", ")).unwrap_or_default();
                 // The connection to a hung member stays open for some seconds, so it proves nothing after a timeout.
                 if cause.is_wrong_address() && seen.clone().any(|peer| peer.failure.is_none()) {
-                    cause.kind = "silent";
+                    cause.kind = kind::SILENT;
                     cause.problem = format!("is connected to its peers, but its client URL {urls} {}", cause.problem);
                     "repeat this in 10 seconds, because the member may be stopping or stepping aside. If the problem \
                      persists, correct its --advertise-client-urls or --listen-client-urls"
@@ -141,7 +144,7 @@ impl Reported {
         let (free, advised) = self.disk.filter(|_| disk_shortage(&answer.status).is_none())?;
         let size = |bytes: f64| format_size((bytes as i64).unsigned_abs());
         (free < advised).then(|| Cause {
-            kind: "disk-margin",
+            kind: kind::DISK_MARGIN,
             problem: format!(
                 "is running out of disk space: the disk of {} has {} free, and should have {}",
                 self.directory(),
@@ -172,7 +175,7 @@ impl Reported {
 
     fn slow_links(&self) -> Option<Cause> {
         self.is_choked.then(|| Cause {
-            kind: "slow-link",
+            kind: kind::SLOW_LINK,
             problem: "leads, but cannot send the writes to the other members as fast as they arrive".to_owned(),
             advice: "if another member has a faster network, run move-leader. Otherwise add bandwidth, or write less"
                 .to_owned(),
@@ -181,7 +184,7 @@ impl Reported {
 
     fn few_inodes(&self) -> Option<Cause> {
         self.inodes.filter(|(free, all)| *free < INODES_MIN.min(all / 10.0)).map(|(free, _)| Cause {
-            kind: "disk-margin",
+            kind: kind::DISK_MARGIN,
             problem: format!("is running out of inodes: the disk of {} has {free} left", self.directory()),
             advice: "delete other programs' files on that disk, or enlarge it".to_owned(),
         })
@@ -195,7 +198,7 @@ pub fn members(examined: &Examined) -> impl Iterator<Item = (&Cluster, &Member)>
 
 /// Describes the failed connections to members that are running. Any other member has a finding of its own.
 pub fn broken_links(cluster: &Cluster, setup: &Setup) -> impl Iterator<Item = Cause> {
-    let is_running = |member: &&Member| member.answer.as_ref().err().is_none_or(|cause| cause.kind == "starting");
+    let is_running = |member: &&Member| member.answer.as_ref().err().is_none_or(|cause| cause.kind == kind::STARTING);
     cluster.members.iter().filter(is_running).filter_map(|member| {
         let mut peer = setup.peers.iter().find(|peer| peer.id == member.id)?.clone();
         peer.name = member.label();

@@ -3,9 +3,7 @@
 use serde_json::Value;
 
 use crate::cause::{Cause, Problem};
-
-/// The [`Cause::kind`] of members that should form one cluster, but have different cluster IDs.
-pub(crate) const OTHER_CLUSTER: &str = "other-cluster";
+use crate::kind::{self, OTHER_CLUSTER};
 
 /// The parsed page. Texts are empty if the member withholds them because authentication is enabled.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +65,7 @@ impl Setup {
     pub fn unused_client_certificate(&self) -> Option<Cause> {
         self.has_unused_client_certificate.then(|| {
             Cause::new(
-                "tls",
+                kind::TLS,
                 "does not use TLS for clients: it has --cert-file, but no https:// URL",
                 "use https:// in the server's --listen-client-urls and --advertise-client-urls",
             )
@@ -131,6 +129,6 @@ impl Peer {
                 format!("check that {name}'s --listen-peer-urls has that scheme and port, and read its log"),
             ),
         };
-        Some(Cause::new("peer", format!("cannot connect to {name} at {url} ({why})"), advice))
+        Some(Cause::new(kind::PEER, format!("cannot connect to {name} at {url} ({why})"), advice))
     }
 }

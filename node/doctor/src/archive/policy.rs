@@ -7,6 +7,7 @@ use quorate_api::quorate::archive::v1::{ArchivePolicyResponse, Settings};
 use quorate_etcd::go;
 
 use super::{Part, Seen};
+use crate::kind;
 use crate::{Cluster, Finding};
 
 const DAY_MS: u64 = 86_400_000;
@@ -122,7 +123,7 @@ fn retention(member: &Seen) -> Option<Duration> {
 }
 
 fn finding(subject: &str, problem: &str, advice: &str) -> Finding {
-    Finding { subject: subject.to_owned(), kind: "archive", problem: problem.to_owned(), advice: advice.to_owned() }
+    Finding { subject: subject.to_owned(), kind: kind::ARCHIVE, problem: problem.to_owned(), advice: advice.to_owned() }
 }
 
 fn encryption(settings: &Settings) -> String {

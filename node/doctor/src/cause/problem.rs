@@ -1,6 +1,7 @@
 //! The known reasons why an endpoint cannot be used, how errors map to them, and the advice for each.
 
 use super::{Cause, DISK_SPACE, SHORT_OF_DISK, SHORT_OF_MEMORY};
+use crate::kind;
 
 /// A known reason why an endpoint cannot be used. The strings are details that appear in the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,10 +97,10 @@ impl Problem {
 
 impl From<Problem> for Cause {
     fn from(problem: Problem) -> Self {
-        let unreachable = |problem: &str, advice| Self::new("unreachable", problem, advice);
-        let tls = |problem: &str, advice| Self::new("tls", problem, advice);
-        let certificate = |problem: &str, advice| Self::new("certificate", problem, advice);
-        let access = |problem: &str, advice| Self::new("access", problem, advice);
+        let unreachable = |problem: &str, advice| Self::new(kind::UNREACHABLE, problem, advice);
+        let tls = |problem: &str, advice| Self::new(kind::TLS, problem, advice);
+        let certificate = |problem: &str, advice| Self::new(kind::CERTIFICATE, problem, advice);
+        let access = |problem: &str, advice| Self::new(kind::ACCESS, problem, advice);
         match problem {
             Problem::ConnectionRefused => {
                 unreachable("refuses connections", "start the server, or correct the address")
@@ -131,22 +132,22 @@ impl From<Problem> for Cause {
                 Self { problem: format!("serves no clients, because it {}", cause.problem), ..cause }
             }
             Problem::NoCommit => Self::new(
-                "no-commit",
+                kind::NO_COMMIT,
                 "cannot commit any writes, because too few voters store new entries",
                 "start the members that are down, and check whether the others' disks are full or hang",
             ),
             Problem::PutsRefused => Self::new(
-                "puts-refused",
+                kind::PUTS_REFUSED,
                 "refuses puts, because no quorum of reachable voters has room",
                 "start the members that are down, make room on the others, or delete keys and compact",
             ),
             Problem::AwaitsRestore => Self::new(
-                "awaits-restore",
+                kind::AWAITS_RESTORE,
                 "awaits a restore, and serves no keys until then",
                 "run quoratectl restore with a backup file or the archive's URL",
             ),
             Problem::NoLeader => Self::new(
-                "no-leader",
+                kind::NO_LEADER,
                 "has no leader, so it cannot accept logins or writes",
                 "start a majority of the members, and check the network between them",
             ),
@@ -159,12 +160,12 @@ impl From<Problem> for Cause {
                 "use https:// in --endpoints",
             ),
             Problem::Starting => Self::new(
-                "starting",
+                kind::STARTING,
                 "is starting and has not caught up with a leader yet",
                 "wait, or start the other members if no majority is running; the member's log shows what it is waiting for",
             ),
             Problem::AwaitingMembers(names) => Self::new(
-                "starting",
+                kind::STARTING,
                 format!("is running, but its new cluster is waiting for {names}"),
                 format!(
                     "start {names}; if that is done, check that the members have the same --initial-cluster and can \
