@@ -22,6 +22,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate is down"
+              description: "Read its log to see why it exited, and start it."
 
   # QuorateQuorumLost
   - interval: 1m
@@ -99,12 +100,15 @@ tests:
           - exp_labels: {job: quorate-lost, severity: critical}
             exp_annotations:
               summary: "quorate-lost has 1 voters up, too few for a quorum"
+              description: "Writes fail. Bring members back, or see docs/operations/recovery.md#lost-quorum."
           - exp_labels: {job: quorate-etcd, severity: critical}
             exp_annotations:
               summary: "quorate-etcd has 1 voters up, too few for a quorum"
+              description: "Writes fail. Bring members back, or see docs/operations/recovery.md#lost-quorum."
           - exp_labels: {job: quorate-off, severity: critical}
             exp_annotations:
               summary: "quorate-off has 0 voters up, too few for a quorum"
+              description: "Writes fail. Bring members back, or see docs/operations/recovery.md#lost-quorum."
 
   # QuorateNoLeader
   - interval: 1m
@@ -123,6 +127,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: critical}
             exp_annotations:
               summary: "a of quorate has no leader"
+              description: "For one member, check its network. For all, check the quorum, disk latency and the clocks of virtual machines."
 
   # QuorateLeaderUnstable
   - interval: 1m
@@ -141,6 +146,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate has seen more than 3 leader changes in 15 minutes"
+              description: "Check disk latency and CPU. On a slow network, raise --election-timeout."
 
   # QuorateHeartbeatsLate
   - interval: 1m
@@ -157,6 +163,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate is the leader and is sending heartbeats late"
+              description: "Check the CPU and the disk latency of the leader."
 
   # QuorateAlarm
   - interval: 1m
@@ -175,6 +182,7 @@ tests:
           - exp_labels: {job: quorate, server_id: 8e9e05c52164694d, alarm_type: NOSPACE, severity: critical}
             exp_annotations:
               summary: "NOSPACE alarm is active in quorate for member 8e9e05c52164694d"
+              description: "For NOSPACE, see docs/operations/usage.md#clear-a-nospace-alarm. For CORRUPT, see docs/operations/recovery.md#corrupt-alarm."
 
   # QuorateMemoryNearLimit
   - interval: 1m
@@ -193,6 +201,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, by: index, severity: warning}
             exp_annotations:
               summary: "a of quorate has little memory left for its index"
+              description: "Compact, find the client with quoratectl top, or add memory."
 
   # QuorateDiskNearlyShort
   - interval: 1m
@@ -211,6 +220,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate is running out of disk space"
+              description: "Clients are not affected yet. Enlarge the disk, or delete keys and compact."
 
   # QuorateDiskShort
   - interval: 1m
@@ -227,6 +237,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: critical}
             exp_annotations:
               summary: "a of quorate is short of disk space"
+              description: "See docs/operations/troubleshooting.md#full-disk."
 
   # QuorateInodesLow
   - interval: 1m
@@ -245,6 +256,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate is running out of inodes"
+              description: "Delete other programs' files on that disk."
 
   # QuoratePutsRefused
   - interval: 1m
@@ -261,6 +273,7 @@ tests:
           - exp_labels: {job: quorate, severity: critical}
             exp_annotations:
               summary: "quorate refuses puts, because no quorum has room"
+              description: "Start the members that are down, and see docs/operations/troubleshooting.md#full-disk."
 
   # QuorateCommitStalled
   - interval: 1m
@@ -277,6 +290,7 @@ tests:
           - exp_labels: {job: quorate, severity: critical}
             exp_annotations:
               summary: "quorate commits no writes, because too few voters store new entries"
+              description: "Start the members that are down, and look for full or hung disks."
 
   # QuorateQuotaNearlyUsed
   - interval: 1m
@@ -299,6 +313,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate has used 90% of its storage quota"
+              description: "Compact, or raise --quota-backend-bytes."
 
   # QuoratePrefixQuotaNearlyUsed
   - interval: 1m
@@ -319,6 +334,7 @@ tests:
           - exp_labels: {job: quorate, each: "false", prefix: /jobs/, severity: warning}
             exp_annotations:
               summary: "a prefix in quorate has used 90% of its quota; run quoratectl quota list"
+              description: "Delete keys and compact, or raise the limit. See docs/operations/usage.md#limit-a-prefix."
 
   # QuorateSyncSlow
   - interval: 1m
@@ -349,6 +365,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate has a p99 WAL fsync latency above 500 ms"
+              description: "Look for other processes that write to the disk, or give Quorate its own disk."
 
   # QuorateApplySlow
   - interval: 1m
@@ -375,6 +392,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate has a p99 backend commit latency above 250 ms"
+              description: "Look for other processes that write to the disk, or give Quorate its own disk."
 
   # QuorateMemberBehind
   - interval: 1m
@@ -393,6 +411,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate is 8000 entries behind"
+              description: "Check its disk and its network."
 
   # QuoratePeerSlow
   - interval: 1m
@@ -419,6 +438,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, To: c, severity: warning}
             exp_annotations:
               summary: "c has a p99 round-trip time above 150 ms from a of quorate"
+              description: "Check the network between the two members."
 
   # QuorateRequestsFail
   - interval: 1m
@@ -441,6 +461,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: critical}
             exp_annotations:
               summary: "a of quorate is failing 10% of its gRPC calls"
+              description: "Resolve other alerts first. Then see docs/operations/troubleshooting.md#slow-or-rejected-requests."
 
   # QuorateRequestsSlow
   - interval: 1m
@@ -467,6 +488,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate has a p99 request latency above 1 s"
+              description: "Resolve other alerts first. Then see docs/operations/troubleshooting.md#slow-or-rejected-requests."
 
   # QuorateFilesNearlyUsed
   - interval: 1m
@@ -485,6 +507,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate is using more than 80% of its file descriptor limit"
+              description: "Raise LimitNOFILE, or the member will stop accepting connections."
 
   # QuorateCertificateExpiring: the CA has 30 days left after 10 minutes, and is renewed after 80.
   - interval: 1m
@@ -503,6 +526,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, kind: ca, subject: CN=ca, severity: warning}
             exp_annotations:
               summary: "a of quorate depends on the certificate CN=ca, which has less than 30 days left"
+              description: "Renew it, or remove a CA that is no longer used. See docs/operations/security.md#renew-certificates."
       - eval_time: 82m
         alertname: QuorateCertificateExpiring
         exp_alerts: []
@@ -522,6 +546,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, subject: CN=a, severity: critical}
             exp_annotations:
               summary: "a of quorate depends on the certificate CN=a, which has expired or has less than 7 days left"
+              description: "New connections fail once it expires. See docs/operations/security.md#renew-certificates."
       - eval_time: 12m
         alertname: QuorateCertificateExpiryImminent
         exp_alerts: *imminent
@@ -551,6 +576,7 @@ tests:
           - exp_labels: {job: quorate, severity: warning}
             exp_annotations:
               summary: "quorate has not archived the changes of the last 5m 0s"
+              description: "See docs/operations/archive.md#the-archive-is-behind."
       - eval_time: 7m
         alertname: QuorateArchiveBehind
         exp_alerts: []
@@ -586,9 +612,11 @@ tests:
           - exp_labels: {job: quorate, severity: warning}
             exp_annotations:
               summary: "quorate has no leader with --archive, or its leader knows no restorable point"
+              description: "See docs/operations/archive.md#the-archive-is-behind."
           - exp_labels: {job: quorate-empty, severity: warning}
             exp_annotations:
               summary: "quorate-empty has no leader with --archive, or its leader knows no restorable point"
+              description: "See docs/operations/archive.md#the-archive-is-behind."
 
   # QuorateArchiveFailing: bases fail for 8 minutes, and a merge fails once.
   - interval: 1m
@@ -607,6 +635,7 @@ tests:
           - exp_labels: {job: quorate, task: base, severity: warning}
             exp_annotations:
               summary: "The task 'base' of the archive of quorate keeps failing"
+              description: "See docs/operations/archive.md#a-task-keeps-failing."
       - eval_time: 10m
         alertname: QuorateArchiveFailing
         exp_alerts: []
@@ -629,9 +658,11 @@ tests:
           - exp_labels: {job: quorate, severity: warning}
             exp_annotations:
               summary: "The archive of quorate has a new gap, so some revisions cannot be restored"
+              description: "See docs/operations/archive.md#the-archive-has-a-gap."
           - exp_labels: {job: quorate-new, severity: warning}
             exp_annotations:
               summary: "The archive of quorate-new has a new gap, so some revisions cannot be restored"
+              description: "See docs/operations/archive.md#the-archive-has-a-gap."
       - eval_time: 65m
         alertname: QuorateArchiveGap
         exp_alerts: []
@@ -650,6 +681,7 @@ tests:
           - exp_labels: {job: quorate, severity: warning}
             exp_annotations:
               summary: "The archive of quorate has changes that the cluster has not made, or has lost"
+              description: "See docs/operations/archive.md#timelines."
       - eval_time: 65m
         alertname: QuorateArchiveForked
         exp_alerts: []
@@ -675,6 +707,7 @@ tests:
           - exp_labels: {job: quorate, severity: warning}
             exp_annotations:
               summary: "The archive of quorate does not use the keys that some members were given"
+              description: "See docs/operations/archive.md#change-the-keys-or-the-retention."
       - eval_time: 25m
         alertname: QuorateArchiveKeysPending
         exp_alerts: []
