@@ -69,6 +69,12 @@ ci/lint/disabled-tests.py
 step "links and paths in the manual"
 ci/docs/links.py
 
+step "references of metrics, alerts and findings"
+(
+  need pyyaml
+  ci/docs/references.py
+)
+
 step "images"
 need pngcheck
 ci/docs/images.py
