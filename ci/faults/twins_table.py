@@ -1,4 +1,4 @@
-"""Formats the results of the twin runs as the table in docs/reference/performance.md."""
+"""Formats the results of the twin runs as a table, of which docs/reference/performance.md shows some columns."""
 
 from collections.abc import Callable, Sequence
 from statistics import mean

@@ -1,4 +1,4 @@
-//! The reasons for a handover. `docs/operations/troubleshooting.md` lists their delays and log lines.
+//! The reasons for a handover. `docs/operations/troubleshooting.md` explains their log lines.
 
 use core::fmt;
 

@@ -18,7 +18,7 @@ use crate::unit;
 /// A reason why the process exits before it serves.
 #[derive(Debug)]
 pub(super) struct Failure {
-    /// The message of the log line. `docs/operations/monitoring.md` lists these texts.
+    /// The message of the log line. `docs/operations/monitoring.md` quotes some of these texts.
     pub(super) cause: &'static str,
     pub(super) error: String,
     /// What to do, unless `error` already says it.
