@@ -201,7 +201,7 @@ struct Import<'a> {
     overwrites: bool,
     is_dry_run: bool,
     has_sent_write: AtomicBool,
-    /// Whether the last batch had only new keys. The next batches then try their writes without reading the keys first.
+    /// Whether the last batch had only new keys. If the next round's range is empty, its keys are not read one by one.
     expects_new_keys: bool,
 }
 
@@ -220,6 +220,7 @@ impl Import<'_> {
             if round.is_empty() {
                 return Ok(());
             }
+            self.expects_new_keys = self.expects_new_keys && self.is_vacant(&round).await;
             let attempts = Vec::from_iter(round.chunks(limit).map(|batch| self.attempt(batch)));
             let results = join_all(attempts).await;
             let (mut lines, mut failed) = (String::new(), Vec::new());
@@ -274,6 +275,18 @@ impl Import<'_> {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe && !self.is_dry_run => Ok(false),
             Err(error) => Err(stdout_failure(&error)),
         }
+    }
+
+    /// Returns whether the cluster is known to have no key from the lowest to the highest of `entries`.
+    ///
+    /// A transaction cannot find that out by itself. A member checks the quotas before the comparisons, so the puts of keys
+    /// that exist already could be refused, or raise an alarm.
+    async fn is_vacant(&self, entries: &[Entry]) -> bool {
+        let keys = entries.iter().map(|entry| &entry.key);
+        let (Some(first), Some(last)) = (keys.clone().min(), keys.max()) else { return true };
+        let range_end = [&last[..], b"\0"].concat().into();
+        let request = RangeRequest { range_end, count_only: true, ..session::read(first) };
+        self.client.range(request).await.is_ok_and(|reply| reply.count == 0)
     }
 
     /// Compares `batch` with the cluster, and writes it. Returns `None` if a key has changed in between.

@@ -55,3 +55,17 @@ fn an_export_reads_thousands_of_small_keys_per_request() {
     };
     on_quorate(scenario, &[]);
 }
+
+#[test]
+fn keys_that_an_import_leaves_unchanged_do_not_count_against_a_quota() {
+    let scenario = |shell: Shell| {
+        let value = "v".repeat(200);
+        fill(shell, (0..KEYS).map(|number| (key(number), value.as_str())));
+        let (_file, import) = import_of(shell.ok("export a/"));
+        // The first transaction has only new keys, and the second has one.
+        shell.ok(&format!("del {} {} --range; quota set a/ 82kB", key(0), key(129)));
+        let output = shell.ok(&import);
+        assert!(output.contains("Done: 129 created, 171 unchanged.\n"), "{output}");
+    };
+    on_quorate(scenario, &[]);
+}
