@@ -25,7 +25,7 @@ use crate::status::{Code, Status};
 
 /// The time between two progress requests of a feed. It grows by as much for each [`POLLS_PER_INTERVAL`] feeds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const POLLS_PER_INTERVAL: usize = 100;
+const POLLS_PER_INTERVAL: usize = 1_000;
 
 /// A feed leaves its member after this many polls without a response. The number doubles each time, because a member
 /// is also silent while it searches a long history.
