@@ -94,7 +94,7 @@ async fn etcdutl_restores_the_v2_data_of_a_backup() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_limits_and_the_quota_refuse_writes() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = with_v2(cluster(folder.path(), 1), &["--quota-backend-bytes=19000", "--max-request-bytes=10000"]);
+    let mut nodes = with_v2(cluster(folder.path(), 1), &["--quota-backend-bytes=13000", "--max-request-bytes=10000"]);
     started(&mut nodes, 1);
     let (node, value) = (&nodes[0], |bytes| format!("value={}", "x".repeat(bytes)));
     let error = |request: &str, form: &str| keys(node, request, form)["errorCode"].as_u64();

@@ -84,7 +84,7 @@ Leases use 64 B in addition to the keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_store_names_its_prefixes_only_to_users_who_may_read_them() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start_with(folder.path(), "unix", &["--quota-backend-bytes=10000".to_owned()]).await;
+    let server = Server::start_with(folder.path(), "unix", &["--quota-backend-bytes=8000".to_owned()]).await;
     let put = format!("put secret/k {}", "v".repeat(6_000));
     let setup = "put own/k v,user add root:p,user add ann:p,role add r,role grant-permission r read own/ --prefix,\
                  user grant-role ann r";
