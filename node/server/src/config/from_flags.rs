@@ -134,7 +134,8 @@ impl MemberConfig {
 /// case is a transaction of tiny reads), and the message that carries the entry needs some room too.
 pub(super) const REQUEST_BYTES_MAX: u64 = codec::MESSAGE_BYTES_MAX as u64 / 3;
 
-/// The value of `--snapshot-count` if it is 0, which selects the default in etcd.
+/// The value of `--snapshot-count` if it is 0, which selects the default in etcd. With a count as low as 10,000, all
+/// members of a busy cluster would flush their state at the same moment, which delays clients.
 const SNAPSHOT_COUNT: u64 = 100_000;
 
 /// The value of `--auth-token-ttl` if it is 0, in seconds.
