@@ -19,7 +19,8 @@ use crate::{BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Ttl};
 pub struct Origin {
     /// The member that proposed the command.
     pub member: NodeId,
-    /// That member's boot ID, which is chosen at random each time its process starts.
+    /// That member's boot ID, which is chosen at random each time its process starts, so that a restart needs no stored
+    /// counter.
     pub boot_id: BootId,
     /// The proposal's sequence number within that boot, starting at 1.
     pub sequence: u64,

@@ -10,6 +10,9 @@
 //! keys, and appends them at their timeout or before a transfer. In a transfer, they overtake the other deferred
 //! writes, which the members submit to the next leader. A follower's write that is overtaken by more than 1,024 of its
 //! proposals times out without an effect.
+//!
+//! The leader does not defer the reports that a follower proposes for itself, such as an alarm. They overtake that
+//! follower's deferred writes, with the same limit.
 
 mod removals;
 

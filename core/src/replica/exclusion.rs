@@ -41,12 +41,14 @@
 //!
 //! A member that starts with its log but without its applied state ([`Replica::without_state`]) counts as both diverged
 //! and damaged. It cannot apply entries, so it never sees the alarm that excludes it. Its driver must ask the other
-//! members whether it has been excluded.
+//! members whether it has been excluded. That wait has no timeout. The member does not compact its log meanwhile, because
+//! it may hold the only copy of some entries.
 //!
 //! # No room for a second copy
 //!
 //! A member that [wants a rebuild](Replica::wants_rebuild) sends the same reports as a damaged member, and learns of its
 //! exclusion as a member without a state does. Clients do not see its alarm (`space/notices.rs`).
+//! It may stop asking, but an exclusion that is already committed still takes effect when it next catches up.
 //!
 //! # No majority
 //!

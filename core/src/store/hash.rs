@@ -18,7 +18,8 @@ use crate::format::codec;
 /// The hash of a state. It converts to and from the number that members store and compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateHash {
-    /// The state is empty, or all of it comes from the etcd cluster that is being migrated.
+    /// The state is empty, or all of it comes from the etcd cluster that is being migrated. etcd's entries are not hashed,
+    /// because the members' converted databases may end at different entries.
     NotStarted,
     /// The state includes an entry of a Quorate leader, or was restored from a backup.
     Running(NonZeroU64),

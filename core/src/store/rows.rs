@@ -11,7 +11,7 @@
 //! | `07` name | a [`super::User`] |
 //! | `08` name | a [`super::auth::RoleRow`] |
 //! | `09` | a [`super::auth::AuthRow`]: whether authentication is enabled |
-//! | `0a` alarm kind, member ID; if excluded, incarnation | nothing: the row exists while the alarm is active |
+//! | `0a` alarm kind, member ID; if excluded, incarnation | `true` if a quota has raised this active alarm, or nothing |
 //! | `0b` | the target version of the downgrade in progress |
 //! | `0c` `01` member ID | the same ID: the member was removed, and its ID is never reused |
 //! | `0c` `02` | the revision of the [bump mark](super::View::bump_mark) |

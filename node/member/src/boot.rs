@@ -6,9 +6,9 @@
 //! The member is either new or has lost its disk, and the disk does not show which. It creates a log with a new
 //! incarnation, which is a random number that identifies the log.
 //!
-//! - If it is configured to join a running cluster (etcd: `--initial-cluster-state existing`), it is *recovering*. It
-//!   receives the log and the state from the leader, but its votes and acknowledgements do not count until the other
-//!   members readmit it.
+//! - If it is configured to join a running cluster (etcd: `--initial-cluster-state existing`), or has found one that
+//!   lists it (`peer/applicant.rs`), it is *recovering*. It receives the log and the state from the leader, but its
+//!   votes and acknowledgements do not count until the other members readmit it.
 //! - Otherwise it is *bootstrapping*. It asks the other members whether the cluster is also new. If it is not, the disk
 //!   was lost, and the member is recovering.
 //!
@@ -39,7 +39,8 @@
 //!
 //! A member gives up only data that the other members can restore (`restorable.rs`). Its own log cannot prove that,
 //! because the others may be lost too. So it gives up its log only after a quorum of them has answered. Otherwise the
-//! member does not start and its data stays unchanged. Logs and states are moved aside, never deleted.
+//! member does not start and its data stays unchanged. Logs and states are moved aside. They are deleted only
+//! if the member has asked for a rebuild in order to make room.
 
 use std::io;
 

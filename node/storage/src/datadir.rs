@@ -12,7 +12,9 @@
 //! <data-dir>/member/kv.damaged-<n>/  an unused applied state, kept for an operator to inspect and remove
 //! <data-dir>/member/expendable/      exists if a rebuild may delete the data to make room, instead of moving it aside
 //! <data-dir>/member/forced           exists while `--force-new-cluster` is spent (see forced.rs)
+//! <data-dir>/member/awaits-restore   exists if the first start found the cluster's history in the archive (see awaited.rs)
 //! <data-dir>/member/differs          text: how the state of a migrating member differs from etcd's
+//! <data-dir>/member/etcd-log/        etcd's recent entries, which a migrating member may have to pass on
 //! <data-dir>/member/removed          exists if the member was removed from its cluster, and prevents a restart
 //! <data-dir>/member/restored-cluster text: the members that a restore has created, until the state lists them
 //! <data-dir>/member/lock             an empty file, locked by the process that uses the directory and never removed

@@ -1,6 +1,7 @@
 //! Months of archiving with the default intervals. Three archivers share one store, because consensus would take too long.
 //!
 //! This file plans each day's load and faults. `archive/cluster.rs` runs the members, and `archive/oracle.rs` checks them.
+//! No clock stays wrong for more than five hours.
 
 use std::time::Duration;
 

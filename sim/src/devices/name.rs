@@ -1,4 +1,7 @@
 //! The names of the members in everything that people read.
+//!
+//! In a message, write a machine's index as [`Name`], and a [`NodeId`] with `{:?}`. The run replaces that ID by the
+//! member's name when it ends.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -4,7 +4,8 @@
 //! different ID. An empty member founds a cluster that serves clients only if every timeline has claims and none names
 //! its cluster, apart from timelines whose head is in cold storage. Otherwise it asks the other initial members, or
 //! listens for them if it is the only one. If the cluster runs, the member starts as recovering, so it cannot bootstrap
-//! later either. If not, it awaits a restore.
+//! later either. If not, it founds a cluster that awaits a restore. If it cannot read the archive either, it does not
+//! start, unless it has `--await-restore`.
 
 use quorate_core::ClusterId;
 

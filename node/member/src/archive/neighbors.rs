@@ -1,5 +1,8 @@
-//! Looks for an encrypted timeline beside the one that a leader without keys writes. A restore forgets the cluster's keys,
-//! so that is the only sign of a forgotten `--archive-recipients`.
+//! Looks for an encrypted timeline beside the one that a leader without keys writes. A backup does not contain the
+//! cluster's keys, so after a restore into new members, that is the only sign of a forgotten `--archive-recipients`.
+//!
+//! The leader begins a new timeline only if each other one is unencrypted or in cold storage. It continues an existing
+//! timeline, and reports an encrypted one beside it.
 
 use std::time::Duration;
 

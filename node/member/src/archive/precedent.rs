@@ -1,8 +1,8 @@
 //! Finds out whether a timeline is encrypted, for a leader without keys.
 //!
-//! A restored cluster stays at level 0, where nothing can be declared, until all its members have started. A leader
-//! without keys therefore reads one part of the latest timeline's newest base. If that is encrypted, it uploads
-//! nothing, and reports the reason.
+//! A cluster that was restored offline can stay at level 0, where nothing can be declared, until all its members have
+//! started. A leader without keys therefore reads one part of the latest timeline's newest base. If that is encrypted,
+//! it uploads nothing, and reports the reason.
 
 use quorate_core::LogIndex;
 

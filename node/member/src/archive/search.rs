@@ -1,6 +1,6 @@
 //! Finds the timeline that a new leader continues, and its end.
 //!
-//! The replicated state names the timeline. Until it does, the leader recognizes its head by the witness.
+//! The replicated state names the timeline. The leader reads its head, and lists the later segments to find the end.
 //!
 //! While the state has no ID, as below feature level 7, the leader reads all heads. Each names a *witness*: the random
 //! boot ID of the process that made the cluster's latest proposal. A head is the cluster's own if its witness is in the

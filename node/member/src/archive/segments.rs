@@ -1,4 +1,7 @@
 //! Uploads the backlog as segments, and marks the entries that it has to skip and the steps of the clock.
+//!
+//! The marks let a reader tell a gap from lost objects. A base that is lost just before an election is the exception:
+//! the new leader cannot tell it from an unfinished one, and reports a gap.
 
 use quorate_core::reach;
 use quorate_core::{Instant, LogIndex};

@@ -1,7 +1,8 @@
 //! Ends the access of an open stream when its caller loses a permission or its password changes.
 //!
 //! A stream identifies its caller once, so the expiry of a token does not end it. It checks that caller again whenever
-//! users or roles have changed, before it sends anything from the newer state.
+//! users or roles have changed, before it sends anything from the newer state. A state is published before its events,
+//! so no event follows a revocation.
 
 use quorate_core::auth::{AuthRevision, Author};
 use quorate_core::error::Error;

@@ -6,6 +6,8 @@
 //! - Runs with membership changes have no outages, and runs with small disks never reach the quota.
 //! - A member with limited memory treats no revision as large, so no watcher is canceled for the size of a revision.
 //! - Runs with users have no outages or range streams.
+//! - Runs that await a restore have no small quota, because the backup of the lost cluster might exceed it.
+//! - The faults leave a majority of correct states, so only operators raise the CORRUPT alarm that blocks writes.
 //! - A state diverges only because an entry is applied incorrectly.
 //! - Small disks are enlarged before the final checks, so no run requires that deleting keys frees enough space to
 //!   write again.
@@ -15,6 +17,8 @@
 //!
 //! Some features are simulated only in part:
 //!
+//! - The storage engine reports damage only when it is opened or scrubbed. The client of a defragmentation that lacks
+//!   space gets no error.
 //! - The gRPC proxy's shared keep-alives, and v2 streams that fall 10,000 events behind never occur.
 //! - Watches in a proxy's namespace, v2 users, `/v2/members` and data from etcd's v2 store occur only in component
 //!   tests.

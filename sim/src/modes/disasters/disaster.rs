@@ -97,7 +97,8 @@ pub(super) fn prepare(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome<(Vec
 
 /// Draws the damage to each member. Several members often have the same, as they would after a common cause.
 ///
-/// Exemption: if every disk is lost, the members form an empty cluster. No run loses all disks.
+/// Exemption: if every disk is lost, the members form an empty cluster, unless they have an archive or
+/// `--await-restore`. No trial loses all disks.
 fn draw_damages(cluster: &TrialCluster, rng: &mut Rng) -> Vec<Option<Damage>> {
     let (members, common) = (cluster.nodes.len(), Damage::draw(rng));
     let mut damages = vec![None; members];
