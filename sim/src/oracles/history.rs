@@ -108,6 +108,11 @@ impl ClientHistory {
         self.restores.push_back(restored);
     }
 
+    /// Returns the revision of the last restore.
+    pub(crate) fn restored_revision(&self) -> Option<Revision> {
+        self.last_restore.map(|(revision, _)| revision)
+    }
+
     /// Returns the number of revisions up to the newest known one, without those that restores have skipped.
     pub(crate) fn revision_count(&self) -> u64 {
         let (restored, skipped) = self.last_restore.unwrap_or((Revision(1), 0));

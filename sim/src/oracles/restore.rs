@@ -6,6 +6,7 @@
 //! All other oracles learn of a restore when its commit is committed, and treat it as one operation.
 
 use quorate_api::quorate::restore::v1::{Phase, RestoreResponse};
+use quorate_core::Revision;
 use quorate_core::restore::{Failure, Status};
 
 use super::members::MEMBERS;
@@ -58,14 +59,13 @@ impl Oracles {
     /// Checks a reply about the restore `id`, whose status in the log was `before` when the call was sent.
     pub(crate) fn check_restore_reply(&mut self, id: u64, before: &Status, reply: &RestoreResponse) -> Verdict {
         let (shown, after) = ((reply.phase(), reply.next_sequence), self.restores().status(id));
-        let is_right = match (shown.0, self.restores().outcome(id)) {
-            (Phase::Done, Some(Status::Done { revision, replaced_users })) => {
-                (reply.revision, reply.replaced_users) == (revision.0, *replaced_users)
-            }
-            (Phase::Failed, Some(Status::Failed(_))) => true,
-            (Phase::Done | Phase::Failed, _) => false,
-            (Phase::Unknown, _) => *before == Status::Unknown || after == Status::Unknown,
-            (_, outcome) => rank(before) <= shown && shown <= rank(outcome.unwrap_or(&after)),
+        let attempts = self.restores().attempts(id);
+        let done = Status::Done { revision: Revision(reply.revision), replaced_users: reply.replaced_users };
+        let is_right = match shown.0 {
+            Phase::Done => attempts.contains(&done),
+            Phase::Failed => attempts.iter().any(|status| matches!(status, Status::Failed(_))),
+            Phase::Unknown => *before == Status::Unknown || after == Status::Unknown || attempts.len() > 1,
+            _ => (rank(before) <= shown || attempts.len() > 1) && attempts.iter().any(|status| shown <= rank(status)),
         };
         if is_right {
             return Ok(());

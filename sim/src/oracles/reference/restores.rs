@@ -101,9 +101,11 @@ impl Restores {
         }
     }
 
-    /// Returns how the restore `id` has ended, even if the cluster has forgotten that.
-    pub(crate) fn outcome(&self, id: u64) -> Option<&Status> {
-        self.outcomes.iter().find(|(other, _)| *other == id).map(|(_, status)| status)
+    /// Returns the latest status of each restore with this `id`, oldest first. There are several if a late `Begin` has
+    /// arrived after the cluster had forgotten the ID.
+    pub(crate) fn attempts(&self, id: u64) -> Vec<Status> {
+        let ended = self.outcomes.iter().filter(|(other, _)| *other == id).map(|(_, status)| status.clone());
+        ended.chain(self.stage.as_ref().filter(|stage| stage.id == id).map(|_| self.status(id))).collect()
     }
 
     /// Returns the restores that have ended since the last call.
