@@ -163,16 +163,14 @@ fn the_newest_state_needs_an_intact_head() {
 async fn the_recommended_command_restores_users_leases_and_v2_data() {
     let golden = Golden::new();
     let advice = golden.ok("archive export archive out.db --revision=10");
-    let (restore, peer) = (advice.split_once("  quoratectl ").unwrap().1.trim(), golden.path("peer.sock"));
-    let peer = format!("unix://{}", peer.display());
-    golden.ok(&format!(
-        "{restore} --data-dir=data --initial-cluster=default={peer} --initial-advertise-peer-urls={peer}"
-    ));
+    assert!(advice.contains(&format!("needs --bump-revision {} ", 1_000_000_000 + LAST - 10)), "{advice}");
+    let restore = advice.split_once("run: quoratectl ").unwrap().1.lines().next().unwrap();
     let mut server = Server::start_with(golden.0.path(), "unix", &["--enable-v2".to_owned()]).await;
+    golden.ok(&format!("{restore} --yes --endpoints={} --command-timeout=60s", server.endpoint));
     assert!(run(&server.endpoint, &["get", "held"]).2.contains("user name is empty"));
     let (_, out, error) = run(&server.endpoint, &["get", "held", "--user=root:golden", "-w=json"]);
     let reply: Value = serde_json::from_str(&out).unwrap_or_else(|_| panic!("{error}"));
-    assert_eq!(reply["header"]["revision"], 1_000_000_000 + LAST);
+    assert!(reply["header"]["revision"].as_u64() > Some(1_000_000_000 + LAST), "{reply}");
     assert!(reply["kvs"][0]["lease"].is_i64());
     let v2 = quoratectl(&server.endpoint, &["--username=root:golden", "get", "/old/key"])
         .env("ETCDCTL_API", "2")

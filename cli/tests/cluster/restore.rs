@@ -197,10 +197,10 @@ async fn undoing_a_restore_also_ends_the_v2_authentication_that_it_has_brought()
     home.run_all(&format!("{v2} --username=root:pw auth disable; {USERS}"));
     let output = home.run("restore backup.db --yes --user root:first", 0);
     assert!(output.contains("The v2 API will require a login"), "{output}");
-    let lists_users = || home.command(&format!("{v2} user list")).output().unwrap().status.success();
-    assert!(!lists_users());
+    let is_v2_root = || home.command(&format!("{v2} --username=root:pw user list")).output().unwrap().status.success();
+    assert!(is_v2_root());
     home.undo(&output, " --user root:first");
-    assert!(lists_users());
+    assert!(!is_v2_root());
 }
 
 #[tokio::test(flavor = "multi_thread")]
