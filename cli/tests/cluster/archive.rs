@@ -170,7 +170,7 @@ async fn the_recommended_command_restores_users_leases_and_v2_data() {
     assert!(run(&server.endpoint, &["get", "held"]).2.contains("user name is empty"));
     let (_, out, error) = run(&server.endpoint, &["get", "held", "--user=root:golden", "-w=json"]);
     let reply: Value = serde_json::from_str(&out).unwrap_or_else(|_| panic!("{error}"));
-    assert!(reply["header"]["revision"].as_u64() > Some(1_000_000_000 + LAST), "{reply}");
+    assert!(reply["header"]["revision"].as_u64() > Some(1_000_000_000 + LAST as u64), "{reply}");
     assert!(reply["kvs"][0]["lease"].is_i64());
     let v2 = quoratectl(&server.endpoint, &["--username=root:golden", "get", "/old/key"])
         .env("ETCDCTL_API", "2")
