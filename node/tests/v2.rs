@@ -94,7 +94,7 @@ async fn etcdutl_restores_the_v2_data_of_a_backup() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_limits_and_the_quota_refuse_writes() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = with_v2(cluster(folder.path(), 1), &["--quota-backend-bytes=13000", "--max-request-bytes=10000"]);
+    let mut nodes = with_v2(cluster(folder.path(), 1), &["--quota-backend-bytes=19000", "--max-request-bytes=10000"]);
     started(&mut nodes, 1);
     let (node, value) = (&nodes[0], |bytes| format!("value={}", "x".repeat(bytes)));
     let error = |request: &str, form: &str| keys(node, request, form)["errorCode"].as_u64();
@@ -104,12 +104,14 @@ async fn the_limits_and_the_quota_refuse_writes() {
     let role = send(node, "PUT /v2/auth/roles/r", &format!(r#"{{"role":"r","x":[{}0]}}"#, "{},".repeat(5000)));
     assert_eq!(serde_json::from_reader::<_, Value>(role).unwrap()["message"], "the body is too large");
     assert_eq!(error("PUT /a", &value(10_000)), None);
+    // Below three quarters of the quota, the alarm would end by itself.
+    assert_eq!(error("PUT /c", &value(5000)), None);
     assert_eq!(keys(node, "PUT /b", &value(9000))["cause"], "etcdserver: mvcc: database space exceeded");
 
     let alarms = unary(node.channel().await, "", pb::AlarmRequest::default()).await.unwrap().alarms;
     let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), pb::AlarmType::Nospace.into());
     assert_eq!(alarms.iter().map(|it| it.alarm).collect::<Vec<_>>(), [alarm]);
-    assert_eq!(error("DELETE /a", ""), None);
+    assert_eq!((error("DELETE /a", ""), error("DELETE /c", "")), (None, None));
     unary(node.channel().await, "", pb::AlarmRequest { action, member_id: alarms[0].member_id, alarm }).await.unwrap();
     assert_eq!(error(&format!("PUT {}", "/d".repeat(60)), &value(10)), None);
     assert_eq!(keys(node, "GET /?recursive=true", "")["action"], "get", "a common parser reads the deepest listing");

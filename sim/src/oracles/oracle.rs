@@ -192,7 +192,7 @@ oracles! {
         "final_phase/outage.rs",
         "final_phase/overdue.rs",
         "modes/liveness/bench.rs", "modes/liveness/black_hole.rs", "modes/liveness/dead_connections.rs",
-        "modes/liveness/experiments.rs", "modes/liveness/failing_calls.rs", "modes/liveness/lasting_faults.rs",
+        "modes/liveness/experiments.rs", "modes/liveness/lasting_faults.rs",
         "modes/liveness/placement.rs", "modes/liveness/services.rs", "modes/liveness/small_disk.rs",
         "migration/operator.rs",
         "migration/operator/drills.rs",
