@@ -188,7 +188,7 @@ def add_member(layout: Plain, member: int) -> None:
 
     def is_answered() -> bool:
         outputs.append(layout.operate(step, check=False))
-        return "etcdserver: unhealthy cluster" not in outputs[-1]
+        return "Error: etcdserver: unhealthy cluster" not in outputs[-1]
 
     wait("the cluster accepts a new member", is_answered)
     printed = dict(re.findall(r'(?m)^ETCD_INITIAL_(CLUSTER\w*)="(.*)"$', outputs[-1]))
