@@ -60,6 +60,7 @@ pub(in crate::components) fn round_trip(
     same!("the restored alarms", Vec::from_iter(restored.alarms()), alarms.collect::<Vec<_>>());
     same!("the restored v2 data", Vec::from_iter(restored.v2().rows()), view.v2().rows().collect::<Vec<_>>());
     let has_quotas = members.is_none() && !view.quotas().all().is_empty();
+    same!("the restored quotas", restored.quotas().all(), if has_quotas { view.quotas().all() } else { &[] });
     let levels = [v2.rows().next().map(|_| v2::LEVEL), has_quotas.then_some(quota::LEVEL)];
     same!("the restored level", restored.feature_level(), levels.into_iter().flatten().max().unwrap_or_default());
     // etcd's format has no checkpoint of 0 seconds.

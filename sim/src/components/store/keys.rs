@@ -1,7 +1,8 @@
 //! Stores that grow to thousands of keys and shrink again.
 
-use quorate_core::auth::AuthCommand;
+use quorate_core::auth::{AuthCommand, Author};
 use quorate_core::command::Command;
+use quorate_core::operation::OperationResult;
 use quorate_core::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest, RequestOp,
     SortOrder, SortTarget, TxnRequest,
@@ -9,7 +10,7 @@ use quorate_core::request::{
 use quorate_core::rng::Rng;
 use quorate_core::rows::Rows;
 use quorate_core::store::View;
-use quorate_core::{LeaseId, Ttl};
+use quorate_core::{LeaseId, Ttl, quota};
 use quorate_jepsen::history::Op;
 use quorate_jepsen::model::Model;
 use quorate_member::proxy::namespace::Namespace;
@@ -81,13 +82,18 @@ fn check_replaced_at_floor(member: &mut Standalone) -> Outcome {
     check_history(&member.store.view(), &member.rows, &member.model).map(drop)
 }
 
-/// Backs up and restores a state that must equal `model`, and continues to use the restored store.
+/// Backs up and restores a state that must equal `model`, and continues to use the restored store. The model refuses no
+/// call for its user, an alarm or a prefix quota, so these are removed first.
 pub(crate) fn restore_and_use(view: &View, rows: &(dyn Rows + Sync), model: &Model, rng: &mut Rng) -> Outcome {
     let mut member = Standalone::new();
     (member.store, member.rows) = round_trip(view, rows, model, rng)?;
     member.model = model.clone();
     member.prepare(Command::Auth(AuthCommand::Disable))?;
     member.store.view().alarms().try_for_each(|alarm| member.prepare(Command::ClearAlarm(alarm)))?;
+    for rule in member.store.view().quotas().all() {
+        let removed = member.apply(Author::Member, quota::Command::Remove(rule.scope.clone()));
+        same!("the removal of a restored quota", removed, Ok(OperationResult::Quota(Ok(()))));
+    }
     use_keys(&mut member, rng, 20)?;
     compact(&mut member, rng)?;
     super::usage::check_usage(&mut member, rng)?;
