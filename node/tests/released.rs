@@ -264,5 +264,8 @@ async fn prefix_quotas_keep_their_limits_and_their_usage() {
     let reply = QuotasClient::new(node.channel().await).list_quotas(ListQuotasRequest {}).await.unwrap().into_inner();
     let rules: Vec<_> =
         reply.quotas.iter().map(|it| (&it.prefix[..], it.each, it.limit_bytes, it.used_bytes)).collect();
-    assert_eq!(rules, [(&b"/k/"[..], false, 1 << 30, 124_457_924), (&b"/tenants/"[..], true, 3 << 20, 0)]);
+    let mut kv = node.kv().await.max_decoding_message_size(usize::MAX);
+    let live = kv.range(keys("/k/", "/k0", 0)).await.unwrap().into_inner().kvs;
+    let live_bytes = live.iter().map(|kv| (kv.key.len() + kv.value.len() + 64) as u64).sum();
+    assert_eq!(rules, [(&b"/k/"[..], false, 1 << 30, live_bytes), (&b"/tenants/"[..], true, 3 << 20, 0)]);
 }
