@@ -19,7 +19,6 @@
 //! # Memory and backpressure
 //!
 //! Memory is bounded by [`Config::ring_bytes_max`], plus one pass, plus unfinished batches of the size of eight passes,
-//! plus the values that history reads load [ahead](crate::store::ReadAhead), up to twice the size of the ring,
 //! plus [`Config::stream_bytes_max`] and one response per stream.
 //!
 //! A stream is *full* when `stream_bytes_max` bytes have been sent but not yet reported as

@@ -298,7 +298,7 @@ fn watchers_that_resume_together_share_one_read() {
 }
 
 #[test]
-fn a_replay_that_reads_ahead_has_each_value_and_previous_value() {
+fn a_replay_in_many_reads_has_each_value_and_previous_value() {
     let folder = tempfile::tempdir().unwrap();
     let create = watch_from_start(KeyRange::From("k".into()), true);
     let (responses, reads) = serve_watchers(&mut with_history(&folder, 30_000), [create].into());

@@ -64,20 +64,6 @@ impl View {
     pub fn history_within(
         &self,
         rows: &dyn Rows,
-        revisions: (Revision, Revision),
-        limits: (u64, u64),
-        previous: bool,
-        is_wanted: &dyn Fn(&Blob) -> bool,
-    ) -> Result<(Vec<RevisionEvents>, Revision), Error> {
-        let (mut found, last) = self.history_without_values(rows, revisions, limits, previous, is_wanted)?;
-        self.read_values(rows, &mut found);
-        Ok((found, last))
-    }
-
-    /// Returns the result of [`View::history_within`] with empty values.
-    pub(crate) fn history_without_values(
-        &self,
-        rows: &dyn Rows,
         (from, through): (Revision, Revision),
         (bytes_max, revision_bytes_max): (u64, u64),
         previous: bool,
@@ -130,15 +116,11 @@ impl View {
         let seen = found.last().map_or(Revision(whole.0 - 1), |events| events.revision);
         assert!(seen >= last, "records of revisions {}..={last} are missing", seen.next());
         found.retain(|revision| !revision.events.is_empty());
-        Ok((found, last))
-    }
-
-    /// Fills in the values of the events that [`View::history_without_values`] has `found`.
-    pub(crate) fn read_values(&self, rows: &dyn Rows, found: &mut [RevisionEvents]) {
         let values = self.values(rows);
         for event in found.iter_mut().flat_map(|events| &mut events.events).filter(|event| !event.deleted) {
             event.kv.value = values.value(&event.kv.key, event.kv.mod_revision, event.sub);
         }
+        Ok((found, last))
     }
 
     /// Calls `visit` with each stored event of `revision` and the size of its value. The events have neither a value nor a

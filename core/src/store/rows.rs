@@ -370,11 +370,6 @@ pub(super) fn value_into(bank: Bank, key: &[u8], main: Revision, sub: u32, row: 
     fits
 }
 
-/// Whether `row` is the row key of a value.
-pub(super) fn is_value(row: &[u8]) -> bool {
-    matches!(row, [VALUE | LONG_VALUE, ..] | [BANK, _, _, _, _, VALUE | LONG_VALUE, ..])
-}
-
 /// Returns the main and sub revision in the row key of a value.
 pub(super) fn parse_value(row: &[u8]) -> Option<(Revision, u32)> {
     parse_place(row.last_chunk::<12>()?)

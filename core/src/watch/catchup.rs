@@ -19,8 +19,6 @@ use crate::{Blob, JobId, Revision, StreamId, WatchId};
 
 /// The maximum number of watchers that share one pass over the ring or one history read.
 const GROUP_MAX: usize = 512;
-/// A history read loads values for later reads, up to the size of this many rings.
-const AHEAD_RINGS: u64 = 2;
 
 /// A history read in progress.
 #[derive(Clone, Debug)]
@@ -39,8 +37,6 @@ pub struct WatchedKeys {
     pub(super) index: Index,
     pub(super) watchers: BTreeMap<WatcherId, Watcher>,
     pub(super) limits: RevisionLimits,
-    /// The limit for the events whose values a read loads for later reads.
-    pub(super) ahead_bytes_max: u64,
 }
 
 impl WatchedKeys {
@@ -63,8 +59,7 @@ impl WatchHub {
             index.insert(&watcher.range, *id);
             watchers.insert(*id, watcher.clone());
         }
-        let ahead_bytes_max = self.config.ring_bytes_max.saturating_mul(AHEAD_RINGS);
-        WatchedKeys { index, watchers, limits: self.limits, ahead_bytes_max }
+        WatchedKeys { index, watchers, limits: self.limits }
     }
 
     /// Delivers published revisions to the synced watchers, and moves them to the ring. Watchers whose stream is full fall

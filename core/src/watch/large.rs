@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::request::KeyValue;
 use crate::rows::Rows;
 use crate::store::io::Batch;
-use crate::store::{Event, ReadAhead, RevisionEvents, View};
+use crate::store::{Event, RevisionEvents, View};
 use crate::{Instant, Revision};
 
 /// Limits on the events of one revision that are in memory, measured as in [`Response::bytes`].
@@ -144,30 +144,19 @@ impl WatchedKeys {
     /// Carries out an [`Output::ReadHistory`] within the hub's [`RevisionLimits`]. Returns the events, the last revision
     /// that was covered, and the watchers to pass to [`WatchHub::leave_out`] before the hub gets the events.
     ///
-    /// Pass the same `ahead` to consecutive reads. Afterwards, it holds the previous values of the events.
-    ///
     /// # Errors
     /// See [`View::history`].
     pub fn read(
         &self,
         view: &View,
         rows: &dyn Rows,
-        ahead: &mut ReadAhead,
         (from, through): (Revision, Revision),
         bytes_max: u64,
         previous: bool,
     ) -> Result<(Vec<RevisionEvents>, Revision, Unserved), Error> {
-        let find = |from, bytes_max| {
-            let limits = (bytes_max, self.limits.small_bytes);
-            view.history_without_values(rows, (from, through), limits, previous, &|key| self.contains(key))
-        };
-        let (mut events, last) = find(from, bytes_max)?;
+        let limits = (bytes_max, self.limits.small_bytes);
+        let (events, last) = view.history_within(rows, (from, through), limits, previous, &|key| self.contains(key))?;
         if last >= from {
-            ahead.load((view, rows), (&events, from, last), previous, |bytes| match bytes.min(self.ahead_bytes_max) {
-                bytes if bytes <= bytes_max => Vec::new(),
-                bytes => find(last.next(), bytes).expect("an earlier revision is not compacted").0,
-            });
-            view.read_values(&ahead.over(rows), &mut events);
             return Ok((events, last, Unserved::default()));
         }
         let (events, unserved) = State { view, rows }.load(from, (&self.index, &self.watchers), self.limits);

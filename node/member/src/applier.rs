@@ -196,8 +196,6 @@ pub struct Applier<B: Backends> {
     log_tail: BTreeMap<LogIndex, Term>,
     published: Arc<Published<Snap<B>>>,
     hub_outputs: Vec<watch::Output>,
-    /// The values that history reads have loaded, while any watcher is behind.
-    read_ahead: Option<Arc<Mutex<store::ReadAhead>>>,
     /// See [`Store::limit_deletes`].
     delete_bytes_max: u64,
     /// The index that the running flush, if any, makes durable.
@@ -236,7 +234,7 @@ pub struct Applier<B: Backends> {
 
 quorate_core::at_rest! {
     Applier<B: Backends> {
-        temporary: hub_outputs, read_ahead, compacting, outgoing, incoming, is_state_lost, spare_bytes;
+        temporary: hub_outputs, compacting, outgoing, incoming, is_state_lost, spare_bytes;
         parts: hub;
         lasting: config, backends, backend, generation, store, sessions, log_tail, published,
             delete_bytes_max, flushing, unflushed, unflushed_bytes, unflushed_bytes_max, reclaim, peak_bytes,
@@ -295,7 +293,6 @@ impl<B: Backends> Applier<B> {
             log_tail: BTreeMap::new(),
             published,
             hub_outputs: Vec::new(),
-            read_ahead: None,
             delete_bytes_max: DELETE_BYTES_MAX,
             flushing,
             unflushed: VecDeque::new(),
@@ -638,8 +635,6 @@ impl<B: Backends> Applier<B> {
         effects: &mut io::Effects<Snap<B>>,
     ) -> Result<(), OpenError> {
         self.outgoing.clear();
-        // The snapshot may replace a diverged state, whose values were wrong.
-        self.read_ahead = None;
         (self.incoming, self.is_state_lost) = (None, false);
         self.backend = self.backends.open(generation, &store::applied_index)?;
         self.generation = generation;

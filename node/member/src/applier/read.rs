@@ -1,11 +1,10 @@
 //! Reads that run outside the applier's thread, because they would delay applying entries.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use quorate_core::replica::SnapshotId;
 use quorate_core::rows::Rows;
-use quorate_core::store::ReadAhead;
 use quorate_core::{Blob, JobId, Revision, watch};
 
 use super::{Input, Published};
@@ -24,7 +23,6 @@ pub(super) enum Read<S> {
         bytes_max: u64,
         previous: bool,
         keys: Box<watch::WatchedKeys>,
-        ahead: Arc<Mutex<ReadAhead>>,
         published: Arc<Published<S>>,
     },
     /// The next chunk of a snapshot for a follower: about `bytes` bytes of rows, starting at key `from`.
@@ -36,10 +34,9 @@ impl<S: Rows> HistoryRead<S> {
     #[must_use]
     pub fn run(self) -> Input {
         match self.0 {
-            Read::Events { job, from, through, bytes_max, previous, keys, ahead, published } => {
+            Read::Events { job, from, through, bytes_max, previous, keys, published } => {
                 let Published { view, rows, .. } = &*published;
-                let mut ahead = ahead.lock().expect("no holder panics");
-                let (result, unserved) = match keys.read(view, rows, &mut ahead, (from, through), bytes_max, previous) {
+                let (result, unserved) = match keys.read(view, rows, (from, through), bytes_max, previous) {
                     Ok((events, through, unserved)) => (watch::Input::History { job, through, events }, unserved),
                     Err(_) => (
                         watch::Input::HistoryCompacted { job, compacted: view.compacted() },

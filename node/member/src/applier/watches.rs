@@ -6,23 +6,18 @@ use std::sync::Arc;
 use quorate_core::request::KeyValue;
 use quorate_core::rows::Rows;
 use quorate_core::store::io::Batch;
-use quorate_core::store::{Event, ReadAhead, RevisionEvents};
+use quorate_core::store::{Event, RevisionEvents};
 use quorate_core::{Instant, watch};
 
 use super::read::{HistoryRead, Read};
 use super::{Applier, Input, Published, Snap, io};
 use crate::backend::Backends;
 
-/// Finds previous values in a published state, or among the values that a history read has loaded.
-struct PreviousIn<'a, S>(&'a Published<S>, Option<&'a ReadAhead>);
+struct PreviousIn<'a, S>(&'a Published<S>);
 
 impl<S: Rows> watch::Previous for PreviousIn<'_, S> {
     fn previous(&self, event: &Event) -> Option<KeyValue> {
-        let Self(Published { view, rows, .. }, ahead) = self;
-        match ahead {
-            Some(ahead) => view.previous(&ahead.over(rows), event),
-            None => view.previous(rows, event),
-        }
+        self.0.view.previous(&self.0.rows, event)
     }
 }
 
@@ -45,7 +40,6 @@ impl<B: Backends> Applier<B> {
         }
         let (revision, compacted) = (batch.applied.revision, batch.applied.compacted);
         if batch.applied.is_restored {
-            self.read_ahead = None;
             return self.watch(now, watch::Input::Restored { revision, compacted }, effects);
         }
         self.hub.publish_large(now, batch, view, rows, &mut self.hub_outputs);
@@ -61,32 +55,24 @@ impl<B: Backends> Applier<B> {
         effects: &mut io::Effects<Snap<B>>,
     ) {
         if input.shares_pass() && matches!(next, Some(Input::Watch(next)) if next.shares_pass()) {
-            self.hub.step_without_pass(now, input, &PreviousIn(&self.published, None), &mut self.hub_outputs);
+            self.hub.step_without_pass(now, input, &PreviousIn(&self.published), &mut self.hub_outputs);
         } else {
             self.watch(now, input, effects);
         }
     }
 
     pub(super) fn watch(&mut self, now: Instant, input: watch::Input, effects: &mut io::Effects<Snap<B>>) {
-        // A running read holds the lock while it waits for the disk. None runs when the result of one arrives.
-        let ahead = self.read_ahead.as_ref().filter(|_| matches!(input, watch::Input::History { .. }));
-        let ahead = ahead.map(|ahead| ahead.lock().expect("no holder panics"));
-        self.hub.step(now, input, &PreviousIn(&self.published, ahead.as_deref()), &mut self.hub_outputs);
-        drop(ahead);
+        self.hub.step(now, input, &PreviousIn(&self.published), &mut self.hub_outputs);
         for output in self.hub_outputs.drain(..) {
             match output {
                 watch::Output::Send(stream, response) => effects.watch.push((stream, response)),
                 watch::Output::ReadHistory { job, from, through, bytes_max, previous } => {
                     let published = Arc::clone(&self.published);
                     let keys = Box::new(self.hub.history_keys());
-                    let ahead = Arc::clone(self.read_ahead.get_or_insert_default());
-                    let read = Read::Events { job, from, through, bytes_max, previous, keys, ahead, published };
+                    let read = Read::Events { job, from, through, bytes_max, previous, keys, published };
                     effects.history.push(HistoryRead(read));
                 }
             }
-        }
-        if self.hub.counts().lagging == 0 {
-            self.read_ahead = None;
         }
     }
 }
