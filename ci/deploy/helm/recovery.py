@@ -37,7 +37,7 @@ def install_empty(cluster: Cluster, file: str) -> None:
     follow("save-values", {"quoratectl": str(QUORATECTL), "backup.db": file})
     delete_data(cluster)
     follow("install-empty")
-    cluster.wait_for_log("quorate-scaler", "Waiting for quorate-0 to be healthy")
+    cluster.wait_for_log("quorate-scaler", "Waiting for a leader")
     assert not is_ready(cluster.get("pods/quorate-0")), "a member without data is ready"
 
 

@@ -106,7 +106,7 @@ def lose_everything_and_restore(cluster: Cluster) -> None:
     run("kubectl", "delete", "pvc", "--selector=app.kubernetes.io/instance=quorate,app.kubernetes.io/component=member")
     run("kubectl", "delete", "configmap", "quorate-cluster")
     run("helm", "install", "quorate", CHART, f"{VALUES},awaitRestore=true")
-    cluster.wait_for_log("quorate-scaler", "Waiting for quorate-0 to be healthy")
+    cluster.wait_for_log("quorate-scaler", "Waiting for a leader")
     restore(cluster, str(max(backups.glob("*.db"))))
     cluster.check(3, "a restored backup")
     assert int(cluster.call(0, "maintenance/status")["header"]["revision"]) > 1_000_000_000
