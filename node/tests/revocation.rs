@@ -81,6 +81,21 @@ async fn a_watch_ends_with_its_access_but_not_with_its_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_watch_of_a_forbidden_key_does_not_end_its_stream() {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = started(&directory, &[]);
+    secured(&nodes).await;
+    let creates = [("forbidden", -1), ("b", 0)].map(|(key, start_revision)| {
+        let create = pb::WatchCreateRequest { key: key.into(), start_revision, ..Default::default() };
+        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    });
+    let requests = with(&token(&nodes[0], "reader").await.unwrap(), tokio_stream::iter(creates));
+    let mut replies = WatchClient::new(nodes[0].channel().await).watch(requests).await.unwrap().into_inner();
+    assert!(replies.message().await.unwrap().unwrap().canceled);
+    assert!(!replies.message().await.unwrap().unwrap().canceled);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_serves_nothing_to_a_user_who_lost_the_permission_on_a_member() {
     let directory = tempfile::tempdir().unwrap();
     let nodes = started(&directory, &[]);

@@ -44,7 +44,7 @@ type Guard = Box<dyn Debug + Send + Sync + UnwindSafe + RefUnwindSafe>;
 /// A watcher that the client was allowed to create.
 #[derive(Debug)]
 struct Admitted {
-    /// `None` for an empty range, which the hub refuses.
+    /// The [`keys`](super::keys) that were authorized.
     keys: Option<KeyRange>,
     _memory: Guard,
 }
@@ -100,10 +100,10 @@ impl Stream {
         request: pb::WatchRequest,
         decide: impl FnOnce(usize) -> Result<Guard, Status>,
     ) -> Option<Input> {
-        let bytes = request.encoded_len();
+        let (bytes, keys) = (request.encoded_len(), super::keys(&request));
         let mut input = input(self.id, request)?;
         if let Input::Create(_, create) = &mut input {
-            let decision = decide(bytes).map(|memory| Admitted { keys: create.range.clone(), _memory: memory });
+            let decision = decide(bytes).map(|memory| Admitted { keys, _memory: memory });
             if decision.is_err() {
                 // The hub refuses a create without a range, in its turn. `fill` replaces the hub's reason.
                 create.range = None;
