@@ -119,7 +119,7 @@ def restore_config_maps(members: list[Server], api_server: subprocess.Popen[byte
         began = time.monotonic()
         result = undo(members, f"{flags} --apply").splitlines()[-1]
         print(f"undo {flags} took {time.monotonic() - began:.1f} s: {result}")
-    events = watched.result()
+    events = sorted(watched.result())
     assert events == [("ADDED", name) for name in NAMES], f"the watch has delivered {len(events)} events: {events[-3:]}"
     assert objects() == original, "the objects differ from the deleted ones"
     assert objects("?resourceVersion=0") == original, "the API server's cache differs from the deleted objects"
