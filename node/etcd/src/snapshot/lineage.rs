@@ -21,8 +21,8 @@ pub enum Discontinuity {
     /// No voter's incarnation is in both snapshots.
     #[error("all members have new data directories")]
     Incarnations,
-    /// A counter that only grows has decreased.
-    #[error("the revision or the log position has gone back")]
+    /// A counter that only grows has decreased, or the revision has grown more than the log explains.
+    #[error("the revision or the log position has gone back, or the revision has jumped")]
     Position,
     /// The snapshots contradict each other.
     #[error("the same revisions have different data")]
