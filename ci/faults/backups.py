@@ -174,7 +174,7 @@ def run_seed(root: Path, cluster: Cluster, seed: int, steps: list[str]) -> None:
                 run.replace_cluster(restores=step == "restore")
             else:
                 run.fault(step)
-    except (AssertionError, subprocess.SubprocessError):
+    except AssertionError, subprocess.SubprocessError:
         for log in sorted(root.glob("*.log")):
             print(f"--- {log}", *log.read_text().splitlines()[-10:], sep="\n")
         raise

@@ -316,7 +316,7 @@ def main() -> None:
                 cluster.start(*FLAGS)
                 steps[name](cluster)
                 wait_until_well(cluster.members)
-            except (AssertionError, OSError, http.client.HTTPException):
+            except AssertionError, OSError, http.client.HTTPException:
                 for log in sorted(root.glob("*.log")):
                     print(f"--- {log}", *log.read_text().splitlines()[-12:], sep="\n")
                 raise

@@ -119,7 +119,7 @@ def main() -> None:
         try:
             cluster.start()
             run(cluster, flags.disk_mib * MIB)
-        except (AssertionError, OSError, http.client.HTTPException):
+        except AssertionError, OSError, http.client.HTTPException:
             for log in sorted(root.glob("*.log")):
                 print(f"--- {log}", *log.read_text().splitlines()[-20:], sep="\n")
             raise

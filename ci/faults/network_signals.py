@@ -42,7 +42,7 @@ def page(site: Site, host: int, path: str, port: int = CLIENT_PORT) -> str:
         return "ok" if connection.getresponse().status == http.client.OK else "503"
     except ConnectionRefusedError:
         return "closed"
-    except (TimeoutError, http.client.RemoteDisconnected):
+    except TimeoutError, http.client.RemoteDisconnected:
         return "no reply"
 
 

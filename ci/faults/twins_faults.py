@@ -149,7 +149,7 @@ def bulk_load(twin: Twin, hosts: list[int], severity: float) -> None:
         while time.monotonic() < end:
             try:
                 twin.call(hosts[0], "kv/put", key=b"bulk", value=os.urandom(50_000))
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 twin.journal.records.append(Record(time.time(), "bulk load", "error", ""))
                 time.sleep(0.5)
 

@@ -31,7 +31,7 @@ class Ledger:
         try:
             if self.read_source() != self.source:
                 self.is_outdated = True
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             self.is_outdated = True
         return self.is_outdated
 

@@ -50,7 +50,7 @@ class Mutation:
     replacement: str
     description: str
 
-    def overlaps(self, other: "Mutation") -> bool:
+    def overlaps(self, other: Mutation) -> bool:
         return self.file == other.file and self.start < other.end and other.start < self.end
 
 

@@ -41,7 +41,7 @@ class Contender:
         try:
             with urllib.request.urlopen(url, json.dumps(request).encode(), TIMEOUT) as reply:
                 return dict(json.load(reply))
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             self.report("error")
             self.position += 1
             time.sleep(INTERVAL)

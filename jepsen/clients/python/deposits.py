@@ -12,11 +12,8 @@ import time
 import uuid
 from collections import deque
 from collections.abc import Callable
-from typing import TypeVar
 
 import etcd3  # type: ignore
-
-T = TypeVar("T")
 
 
 def balance(client: etcd3.Etcd3Client) -> tuple[int, int]:
@@ -50,13 +47,13 @@ def deposit(client: etcd3.Etcd3Client, receipt: str) -> None:
         )
 
 
-def retry(clients: deque[etcd3.Etcd3Client], call: Callable[..., T], *args: str) -> T:
+def retry[T](clients: deque[etcd3.Etcd3Client], call: Callable[..., T], *args: str) -> T:
     """Tries `call` on one member after another, for up to a minute."""
     deadline = time.monotonic() + 60
     while True:
         try:
             return call(clients[0], *args)
-        except (etcd3.exceptions.ConnectionFailedError, etcd3.exceptions.ConnectionTimeoutError):
+        except etcd3.exceptions.ConnectionFailedError, etcd3.exceptions.ConnectionTimeoutError:
             if time.monotonic() > deadline:
                 raise
             clients.rotate()
