@@ -11,9 +11,9 @@
 #            CONSOLE_KEYS      the number of keys for the paging test (default: 5000)
 #            CONSOLE_SCREENSHOTS  a directory in which some tests save screenshots
 #            CONSOLE_SOURCE=1  load the page from the source directory, so that a change needs no new build
-# The script installs its npm packages under target/. Linting needs Node.js 18.18 or newer, which Debian 12 has.
-# The browser tests need Node.js 20 or newer, and Chromium.
-# If a program is missing, the script is skipped. With QUORATE_CI=1, it installs Debian's package instead.
+# The script installs its npm packages under target/. It also installs Node.js 26 there, if yours is older or missing.
+# The browser tests need Chromium.
+# If Chromium is missing, the script is skipped. With QUORATE_CI=1, it installs Debian's package instead.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh

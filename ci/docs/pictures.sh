@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Makes every picture in docs/images from the current programs. Look at the pictures before you commit them.
 # Usage: ci/docs/pictures.sh
-# It needs Node.js 20 or newer, Chromium, pngquant and the font Inter. With QUORATE_CI=1, it installs Debian's packages.
+# It needs Node.js 26 or newer, Chromium, pngquant and the font Inter. With QUORATE_CI=1, it installs Debian's packages.
 # It builds the programs unless you name prebuilt ones, as ci/lib/needs.sh describes.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."

@@ -47,12 +47,11 @@ need() {
         from_go ci/apps/libraries build -modfile fixed.mod -o "$target/libraries/fixed/" ./...
         ;;
       jetcd)
-        need java
-        from_debian mvn maven
+        need java mvn
         rm -rf "$target/clients/jetcd"
         mvn --batch-mode --quiet --file jepsen/clients/java/pom.xml -DoutputDirectory="$target/clients/jetcd" \
-          org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies >&2
-        javac -cp "$target/clients/jetcd/*" -d "$target/clients/jetcd" jepsen/clients/java/Registry.java
+          validate dependency:copy-dependencies >&2
+        javac --release 25 -cp "$target/clients/jetcd/*" -d "$target/clients/jetcd" jepsen/clients/java/Registry.java
         ;;
       rust-smoke) rust_clients build --quiet ;;
 
@@ -75,13 +74,6 @@ need() {
         PATH=$bin:$PATH
         [ -x "$bin/llvm-cov" ] || from_conda "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')"
         ;;
-      oldest-rust)
-        # Cargo reads a rust-version such as 1.90 as 1.90.0.
-        local version
-        version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-        [[ $version == *.*.* ]] || version+=.0
-        from_conda "rust==$version"
-        ;;
       arm64-compilers)
         from_debian aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu
         [ -f /usr/aarch64-linux-gnu/lib/libc.a ] || from_debian /usr/aarch64-linux-gnu/lib/libc.a libc6-dev-arm64-cross
@@ -92,6 +84,8 @@ need() {
         [ -d "$(rustc --print target-libdir --target aarch64-apple-darwin)" ] ||
           from_conda rust-std-aarch64-apple-darwin=1.94 rust=1.94
         ;;
+      java) has_version javac 25 || from_conda openjdk=25 ;;
+      node) has_version node 26 || from_conda nodejs=26 ;;
       cargo-deny) from_conda cargo-deny==0.19.0 ;;
       minio) from_conda minio-server==2025.01.20.14.49.07 ;;
       seaweedfs) from_conda seaweedfs==4.18 ;;
@@ -108,21 +102,20 @@ need() {
       python-etcd3gw) from_pypi clients/etcd3gw etcd3gw==2.8.0 ;;
       python-linters) from_pypi lint/venv -r ci/lint/requirements.txt ;;
       tree-sitter) from_pypi tree-sitter -r ci/sim/mechanical/requirements.txt ;;
-      pyyaml) from_pypi pyyaml pyyaml==6.0.3 ;;
+      pyyaml) from_pypi pyyaml pyyaml==6.0.5 ;;
       node-etcd3) from_npm clients/node jepsen/clients/node ;;
       console-tools) from_npm console ci/console ;;
 
-      chromium | curl | debootstrap | faketime | fish | haproxy | jq | lsof | npm | openssl | pngcheck | prometheus | shellcheck | strace | zsh) from_debian "$name" "$name" ;;
+      chromium | curl | debootstrap | faketime | fish | haproxy | jq | lsof | openssl | pngcheck | prometheus | shellcheck | strace | zsh) from_debian "$name" "$name" ;;
       age) from_debian age-keygen age ;;
       cfssl) from_debian cfssl golang-cfssl ;;
       dig) from_debian dig bind9-dnsutils ;;
       ip) from_debian ip iproute2 ;;
-      java) from_debian javac default-jdk-headless ;;
       nft) from_debian nft nftables ;;
       ps) from_debian ps procps ;;
       qemu-aarch64) from_debian qemu-aarch64 qemu-user ;;
       rpmbuild) from_debian rpmbuild rpm ;;
-      go | micromamba) type -P "$name" >/dev/null || skip "$name" ;;
+      go | micromamba | mvn) type -P "$name" >/dev/null || skip "$name" ;;
 
       namespaces) need ip; "${isolated[@]}" true || skip "permission to create namespaces" ;;
       machines) need root namespaces; machine_image ;;
@@ -139,6 +132,11 @@ skip() {
   echo "skipped: this needs $1"
   [ "${QUORATE_CI:-}" != 1 ] || exit "${on_missing:-1}"
   exit "${on_missing:-0}"
+}
+
+# has_version PROGRAM MAJOR: succeeds if the program is installed, and its major version is MAJOR or later.
+has_version() {
+  [[ $("$1" --version 2>/dev/null) =~ [0-9]+ ]] && [ "${BASH_REMATCH[0]}" -ge "$2" ]
 }
 
 # program VARIABLE PROGRAM [FEATURE]: exports the absolute path of one of our programs, and builds it if necessary.
@@ -250,7 +248,8 @@ from_conda() {
 
 # from_pypi DIRECTORY PIP-ARGUMENT...: installs packages in a virtual environment, and adds its programs to PATH.
 from_pypi() {
-  if ! "$target/$1/bin/python" -c 'import pip' 2>/dev/null; then
+  # An environment keeps the Python that created it, so it is replaced after an upgrade of Python.
+  if [ "$("$target/$1/bin/python" -c 'import pip, sys; print("Python", sys.version.split()[0])' 2>/dev/null)" != "$(python3 --version)" ]; then
     python3 -m venv --clear "$target/$1" || skip "Python's venv module, from the package python3-venv"
   fi
   "$target/$1/bin/python" -m pip install --quiet --disable-pip-version-check "${@:2}" >&2
@@ -261,7 +260,7 @@ from_pypi() {
 # the scripts of SOURCE, because Node.js looks for packages next to the importing file.
 from_npm() {
   local copy=$target/$1
-  need npm
+  need node
   mkdir -p "$copy"
   rm -f "$copy"/*.js
   cp "$2"/*.js "$2"/package*.json "$copy"
