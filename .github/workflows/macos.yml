@@ -18,6 +18,8 @@ jobs:
         with:
           go-version-file: node/tls/testdata/reference/go.mod
           cache: false
+      - name: Select the version of Rust
+        run: rustup toolchain install 1.100 --no-self-update --profile minimal && rustup default 1.100
       - run: cargo build --locked
       - run: ci/docs/first-steps.sh target/debug
       - run: cargo run --locked -p quorate-sim -- search --minutes 1

@@ -8,7 +8,7 @@ runs:
     - name: Select the version of Rust
       shell: bash
       env:
-        VERSION: "1.95"
+        VERSION: "1.100"
       run: |
         rustup toolchain install "$VERSION" --no-self-update --profile minimal --component clippy,rustfmt,llvm-tools
         rustup default "$VERSION"
@@ -16,6 +16,25 @@ runs:
       with:
         go-version-file: node/tls/testdata/reference/go.mod
         cache: false
+    - uses: actions/setup-python@v6
+      with:
+        python-version-file: .python-version
+    - uses: actions/setup-node@v6
+      with:
+        node-version: "26"
+    - uses: actions/setup-java@v5
+      with:
+        distribution: temurin
+        java-version: "25"
+    - name: Select the version of Maven
+      shell: bash
+      env:
+        VERSION: "3.10.3"
+      run: |
+        cd "$RUNNER_TEMP"
+        mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.11.0:unpack \
+          -Dartifact="org.apache.maven:apache-maven:$VERSION:tar.gz:bin" -DoutputDirectory=.
+        echo "$PWD/apache-maven-$VERSION/bin" >>"$GITHUB_PATH"
     - uses: mamba-org/setup-micromamba@v3
     - name: Allow user namespaces, which Ubuntu restricts
       shell: bash
