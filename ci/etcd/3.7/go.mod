@@ -1,14 +1,14 @@
 module quorate/etcd
 
-go 1.26.0
+go 1.27.0
 
 require (
-	github.com/anishathalye/porcupine v1.1.0
+	github.com/anishathalye/porcupine v1.3.1
 	go.etcd.io/etcd/etcdctl/v3 v3.7.5
 	go.etcd.io/etcd/etcdutl/v3 v3.7.5
 	go.etcd.io/etcd/server/v3 v3.7.5
-	go.etcd.io/etcd/tests/v3 v3.7.1
-	go.uber.org/zap v1.27.1
+	go.etcd.io/etcd/tests/v3 v3.7.5
+	go.uber.org/zap v1.28.0
 )
 
 require (
