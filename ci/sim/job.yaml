@@ -31,7 +31,7 @@ spec:
       restartPolicy: Never
       containers:
         - name: simulate
-          image: rust:1.95-bookworm
+          image: rust:1.100-bookworm
           envFrom:
             - configMapRef:
                 name: quorate-simulation

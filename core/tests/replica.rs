@@ -1,5 +1,6 @@
 //! Tests forwarding, waiting and timeouts on replicas with real stores, and a simulated network and disks.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ fn a_put_forwarded_to_a_leader_that_dies_is_proposed_to_the_next_one_and_applied
     cluster.cut_off.insert(leader);
     let id = cluster.ask(follower, put("k", "v"));
     cluster.run(4000 * MILLI);
-    assert!(matches!(cluster.answer(id), Some(Ok(Response::Outcome(V3(Outcome::Put(_)))))));
+    assert_matches!(cluster.answer(id), Some(Ok(Response::Outcome(V3(Outcome::Put(_))))));
     assert_eq!(cluster[follower].store.view().revision().0, 2, "one put, one revision");
 }
 
@@ -142,7 +143,7 @@ fn without_a_quorum_writes_and_reads_time_out() {
     cluster.run(200 * MILLI);
     for id in [write, read] {
         let answer = cluster.answer(id);
-        assert!(matches!(answer, Some(Err(Error::Timeout | Error::TimeoutLeaderFailed))), "{answer:?}");
+        assert_matches!(answer, Some(Err(Error::Timeout | Error::TimeoutLeaderFailed)));
     }
 }
 
@@ -163,7 +164,7 @@ fn a_lease_is_kept_alive_through_any_member_and_expires_without_keep_alives() {
     let lease = Lease { id: LeaseId(7), ttl: Ttl(2) };
     let granted = cluster.ask(follower, command(Command::LeaseGrant(lease)));
     cluster.run(100 * MILLI);
-    assert!(matches!(cluster.answer(granted), Some(Ok(Response::Outcome(V3(Outcome::LeaseGrant(..)))))));
+    assert_matches!(cluster.answer(granted), Some(Ok(Response::Outcome(V3(Outcome::LeaseGrant(..))))));
     for _ in 0..4 {
         cluster.run(1500 * MILLI);
         let id = cluster.ask(follower, Request::KeepAlive(lease.id));
@@ -192,7 +193,7 @@ fn the_timers_of_a_revoked_lease_leave_the_next_one_with_its_id_alone() {
     cluster.run(300 * MILLI);
     (1..=3).for_each(|member| cluster.resume_disk(NodeId(member)));
     cluster.run(500 * MILLI);
-    assert!(matches!(cluster.answer(asked[1]), Some(Ok(Response::Outcome(V3(Outcome::LeaseGrant(..)))))));
+    assert_matches!(cluster.answer(asked[1]), Some(Ok(Response::Outcome(V3(Outcome::LeaseGrant(..))))));
     let leases = cluster[leader].store.leases();
     let leases: Vec<_> = leases.iter().map(|record| (record.lease.ttl, record.remaining)).collect();
     assert_eq!(leases, [(Ttl(60), None)]);

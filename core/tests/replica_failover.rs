@@ -1,5 +1,6 @@
 //! How long writes pause after the leader fails, and which faults must not depose it.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -208,7 +209,7 @@ fn a_timeout_reports_a_lost_connection_to_the_leader() {
     cluster.run(SECOND);
     cluster[followers[0]].replica.stream_opened(leader);
     cluster.run(REQUEST_TIMEOUT);
-    assert!(matches!(cluster.answer(call), Some(Err(quorate_core::error::Error::TimeoutConnectionLost))));
+    assert_matches!(cluster.answer(call), Some(Err(quorate_core::error::Error::TimeoutConnectionLost)));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests the order of proposals in the log, their batching, and the memory use of pending proposals.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_core::command::Command;
@@ -147,7 +148,7 @@ fn a_put_that_nobody_waits_for_any_more_is_applied_all_the_same() {
     cluster[only].slow_disk = true;
     let id = cluster.ask(only, put("k", "v"));
     cluster.run(7500 * MILLI);
-    assert!(matches!(cluster.answer(id), Some(Err(Error::Timeout | Error::TimeoutLeaderFailed))));
+    assert_matches!(cluster.answer(id), Some(Err(Error::Timeout | Error::TimeoutLeaderFailed)));
     cluster.resume_disk(only);
     let id = cluster.ask(only, put("k", "w"));
     cluster.run(100 * MILLI);

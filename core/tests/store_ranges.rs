@@ -1,5 +1,7 @@
 //! Ranges over more keys than one node of the index holds: their answers, and the work and memory that they take.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Origin};
@@ -130,7 +132,7 @@ fn a_txn_with_many_sorts_by_value_needs_only_their_peak() {
         };
         let Err(Shortfall::Bytes(needed)) = attempt(0, 30_000) else { panic!("it fits in 0 bytes") };
         assert!(needed <= 30_000 && attempt(needed, 30_000).is_ok(), "{needed} bytes are needed");
-        assert!(matches!(attempt(0, 15_000), Err(Shortfall::Bytes(needed)) if needed > 15_000));
+        assert_matches!(attempt(0, 15_000), Err(Shortfall::Bytes(needed)) if needed > 15_000);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests the commands of an online restore in the store.
 
+use std::assert_matches;
+
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, SessionChange};
 use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Entry, Payload};
@@ -201,7 +203,7 @@ fn a_backup_replaces_keys_leases_quotas_and_v2_data() {
         assert_eq!((target.all(), target.store.leases()), (source.all(), source.store.leases()));
         assert_eq!((view.quotas(), view.logical_bytes()), (source.store.view().quotas(), backup.size().bytes));
         assert_eq!(view.v2().auth().roles(), ["root", "saved"].into());
-        assert!(matches!(watch.as_mut().unwrap().poll(view.v2()), Err(v2::KeyError::HistoryCleared { .. })));
+        assert_matches!(watch.as_mut().unwrap().poll(view.v2()), Err(v2::KeyError::HistoryCleared { .. }));
         assert_eq!(target.settle(), 2 * 4);
     }
 }
@@ -306,7 +308,7 @@ fn an_invalid_backup_changes_nothing() {
     let mut member = Member::with_keys(&["old"]);
     let before = member.all();
     let check = |member: &mut Member, status: Status| {
-        assert!(matches!(status, Status::Failed(Failure::Invalid(_))), "{status:?}");
+        assert_matches!(status, Status::Failed(Failure::Invalid(_)));
         assert_eq!((member.all(), member.settle()), (before.clone(), 2));
     };
     for (id, chunks) in (100..).zip(backups) {

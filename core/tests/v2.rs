@@ -1,6 +1,7 @@
 //! Tests the v2 state: its rows, expiry, watches, and its place in the store. The differential test compares the results
 //! of single operations with etcd's.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -38,7 +39,7 @@ fn delete(key: &str) -> Write {
 }
 
 fn write(state: &mut State, write: Write) {
-    assert!(matches!(state.apply(&Command::Write(write), &mut Vec::new()), Reply::Written(Ok(_), _)));
+    assert_matches!(state.apply(&Command::Write(write), &mut Vec::new()), Reply::Written(Ok(_), _));
 }
 
 fn tick(state: &mut State, tick: Tick) -> bool {

@@ -1,5 +1,6 @@
 //! The algorithms for sets, FIFO queues and strings, compared with the general search.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
@@ -165,7 +166,7 @@ fn a_queue_with_a_repeated_item_is_left_to_the_search() {
     let calls =
         Vec::from_iter(ops.into_iter().zip(0..).map(|(op, at)| Call { op, invoked: 2 * at, returned: Some(2 * at) }));
     assert_eq!(check(&queue::Ordered, &calls[..4], 100), Ok(()));
-    assert!(matches!(check(&queue::Ordered, &calls, 100), Err(Failure::NotLinearizable(_))));
+    assert_matches!(check(&queue::Ordered, &calls, 100), Err(Failure::NotLinearizable(_)));
 }
 
 #[test]
@@ -175,7 +176,7 @@ fn long_histories_take_few_steps_per_call_and_show_a_late_violation() {
         let steps = 100 * CALLS as u64;
         assert_eq!(check(spec, &calls, steps), Ok(()));
         calls.push(Call { op: impossible, invoked: u64::MAX - 2, returned: Some(u64::MAX - 1) });
-        assert!(matches!(check(spec, &calls, steps), Err(Failure::NotLinearizable(found)) if found.stuck == CALLS));
+        assert_matches!(check(spec, &calls, steps), Err(Failure::NotLinearizable(found)) if found.stuck == CALLS);
     }
     let rng = &mut Rng::new(1);
     decide(&set::Set, set_history(rng, CALLS, 1000, 1), set::Op::Read(BTreeSet::new()));

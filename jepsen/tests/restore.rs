@@ -1,5 +1,7 @@
 //! The checkers treat a restore as one atomic operation that cancels watchers.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 use quorate_core::error::Error;
 use quorate_core::request::*;
@@ -110,7 +112,7 @@ fn a_restore_skips_a_revision_and_compacts_the_history() {
 #[test]
 fn a_pending_restore_leaves_its_effects_undecided() {
     let history = restored(RESTORED, [read(everything(), RESTORED, vec![restored_key()])]);
-    assert!(matches!(check(&history.with_status(OpId(2), Status::Pending)), Err(Failure::Undecided(_))));
+    assert_matches!(check(&history.with_status(OpId(2), Status::Pending)), Err(Failure::Undecided(_)));
     assert_eq!(broken_rule(&history.with_status(OpId(2), Status::Failed)), Some(Rule::Unexplained));
 }
 

@@ -116,7 +116,7 @@ fn corrupt(world: &mut World, request: &Request, responses: &[Response], way: &s
         "wrong value" if !event.delete => event.kv.value = Blob::from("never written"),
         "wrong kind" => event.delete = !event.delete,
         "stale previous" => event.prev_kv.as_mut()?.version += 1,
-        "lost previous" => event.prev_kv = Some(event.prev_kv.take()?).filter(|_| false),
+        "lost previous" => drop(event.prev_kv.take()?),
         "progress too early" => {
             let to = corrupted[i].events[0].kv.mod_revision;
             corrupted.insert(i, Response { revision: to, ..Response::default() });

@@ -1,7 +1,7 @@
 # An image that contains only the static binaries and the public CAs. Build it from the repository root:
 #   docker build -f node/deploy/Dockerfile -t quorate .
 # The image also has `etcd`, `etcdctl` and `etcdutl` links, so a manifest that runs `etcd` only needs a new image name.
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates gcc libc6-dev make
 WORKDIR /source
 COPY . .

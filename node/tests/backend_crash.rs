@@ -102,7 +102,7 @@ fn child() {
     let mut backend = open(Path::new(folder));
     let mut rng = Rng::new(run.seed).split(run.round);
     let mut durable = LogIndex(0);
-    for index in backend.durable().0 + 1.. {
+    for index in backend.durable().0 + 1..u64::MAX {
         backend.commit(LogIndex(index), &run.batch(index)).unwrap();
         if rng.chance(1, 60) {
             backend.flush().unwrap();

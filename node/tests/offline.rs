@@ -1,5 +1,6 @@
 //! Tests the offline tools on data directories of released Quorate versions and of real etcd servers.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -133,7 +134,7 @@ fn a_refused_restore_leaves_nothing_and_changes_nothing() {
     restore(&plan(&data_dir, &path("new"), None), &mut |_, _| ControlFlow::Break(()), &mut |_| {}).unwrap_err();
     assert_eq!(names(folder.path()), before);
     fs::create_dir_all(path("empty/restoring/member")).unwrap(); // Of a process that was killed.
-    assert!(matches!(DataDir::open(&path("empty")), Err(DataDirError::Incomplete(_))));
+    assert_matches!(DataDir::open(&path("empty")), Err(DataDirError::Incomplete(_)));
     restore(&plan(&data_dir, &path("empty"), None), &mut go_on, &mut |_| {}).unwrap();
     assert_eq!(names(&path("empty")), ["member"]);
 }

@@ -36,7 +36,6 @@ const EXIT_FAILED: u8 = 1;
 const EXIT_ERROR: u8 = 2;
 
 /// Runs the `quorate-sim` program with the arguments of this process. `commit` is the commit that it was built from.
-#[must_use]
 pub fn main(commit: Option<&str>) -> ExitCode {
     let (arguments, out) = (Arguments::parse(), &mut IgnoreBrokenPipe(io::stdout()));
     let passed = match &arguments.command {

@@ -68,7 +68,7 @@ pub(super) async fn undo(context: &Context) -> Result<()> {
     }
     context.check_format()?;
     // A plan can have thousands of objects, so even a terminal shows them only on request.
-    let decoder = Some(Decoder::new(context)?).filter(|_| args.bool(values::DECODE_CHANGES.name));
+    let decoder = args.bool(values::DECODE_CHANGES.name).then_some(Decoder::new(context)?);
 
     let history = History::new(context.client()?, keys.clone());
     let (cluster, no_delete) = (history.head().await?.cluster_id, args.bool("no-delete"));

@@ -1,5 +1,6 @@
 //! Checks that a read under any allowance gives either the model's answer or a shortfall that leads to it.
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::ops::ControlFlow;
 
@@ -66,6 +67,6 @@ pub(crate) fn check_range(view: &View, rows: &MemRows, request: &RangeRequest, e
     assert!(needed == size || request.sort_target == SortTarget::Value, "{needed} for {size} bytes: {request:?}");
     if let Some(less) = size.checked_sub(1) {
         let short = view.range_within(rows, request, &mut Allowance::new(less).up_to(less));
-        assert!(matches!(short, Ok(Err(Shortfall::Bytes(needed))) if needed > less), "{short:?}");
+        assert_matches!(short, Ok(Err(Shortfall::Bytes(needed))) if needed > less);
     }
 }

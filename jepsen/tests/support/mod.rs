@@ -219,7 +219,7 @@ impl World {
             17 if self.shape.compaction => Op::Compact(Revision(self.model.revision().0 - self.below(9) as i64 + 1)),
             18 if self.shape.leases => {
                 let id = LeaseId(1 + self.below(4) as i64);
-                let id = Some(id).filter(|_| self.percent(80));
+                let id = self.percent(80).then_some(id);
                 Op::LeaseGrant { id, ttl: Ttl(self.below(5) as i64) }
             }
             19 if self.shape.leases => Op::LeaseRevoke(self.lease()),

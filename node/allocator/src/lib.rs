@@ -3,15 +3,13 @@
 //! It contains Quorate's only `unsafe` calls. mimalloc's Rust bindings have no safe function that sets an option, or that
 //! returns free memory to the system.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 
+use libmimalloc_sys::{
+    mi_collect, mi_option_generic_collect, mi_option_page_full_retain, mi_option_page_reclaim_on_free,
+    mi_option_purge_delay, mi_option_set_default, mi_option_t,
+};
 pub use mimalloc::MiMalloc as Allocator;
-
-// Values of `mi_option_t` in `mimalloc.h`. The Rust bindings do not have them.
-const PURGE_DELAY: c_int = 15;
-const GENERIC_COLLECT: c_int = 34;
-const PAGE_RECLAIM_ON_FREE: c_int = 35;
-const PAGE_FULL_RETAIN: c_int = 36;
 
 /// Makes the allocator of a process with `memory_bytes` return free memory to the system after 10 ms. By default it waits
 /// for a second, in which a member with 256 MiB can allocate another 50 MiB. Variables such as `MIMALLOC_PURGE_DELAY` take
@@ -23,16 +21,18 @@ const PAGE_FULL_RETAIN: c_int = 36;
 /// Call this before the process starts a thread, because mimalloc does not synchronize its options.
 #[expect(unsafe_code)]
 pub fn release_promptly(memory_bytes: u64) {
-    unsafe extern "C" {
-        fn mi_option_set_default(option: c_int, value: c_long);
-    }
-    let options: &[(c_int, c_long)] = if memory_bytes < 256 << 20 {
-        &[(PURGE_DELAY, 0), (GENERIC_COLLECT, 100), (PAGE_RECLAIM_ON_FREE, -1), (PAGE_FULL_RETAIN, 0)]
+    let options: &[(mi_option_t, c_long)] = if memory_bytes < 256 << 20 {
+        &[
+            (mi_option_purge_delay, 0),
+            (mi_option_generic_collect, 100),
+            (mi_option_page_reclaim_on_free, -1),
+            (mi_option_page_full_retain, 0),
+        ]
     } else {
-        &[(PURGE_DELAY, 10)]
+        &[(mi_option_purge_delay, 10)]
     };
     for &(option, value) in options {
-        // SAFETY: The declaration matches `mimalloc.h`. The function checks the option's range, and stores one integer in a
+        // SAFETY: The function checks the option's range, and stores one integer in a
         // static table. The only caller is the start of `main`, so no other thread reads that table.
         unsafe { mi_option_set_default(option, value) }
     }
@@ -42,9 +42,6 @@ pub fn release_promptly(memory_bytes: u64) {
 /// set, recently freed memory is kept for reuse.
 #[expect(unsafe_code)]
 pub fn collect(is_immediate: bool) {
-    unsafe extern "C" {
-        fn mi_collect(force: bool);
-    }
-    // SAFETY: The declaration matches `mimalloc.h`. Any thread may call the function, and it moves or frees no live block.
+    // SAFETY: Any thread may call the function, and it moves or frees no live block.
     unsafe { mi_collect(is_immediate) }
 }

@@ -112,7 +112,6 @@ impl Check {
     }
 
     /// Deletes everything that the check has created, and returns the results.
-    #[must_use]
     pub fn finish(mut self) -> BoxFuture<'static, Vec<Step>> {
         Box::pin(async move {
             let result = self.delete_all().await;

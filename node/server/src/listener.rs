@@ -173,7 +173,7 @@ impl Security {
         {
             let first = tokio::time::timeout(opening::LIMIT, stream.first_byte()).await;
             let first = first.inspect_err(|_| Limit::FirstRequest.count()).map_err(|_| opening::overdue())??;
-            return Ok(Some(tls).filter(|_| first == Some(HANDSHAKE)));
+            return Ok((first == Some(HANDSHAKE)).then_some(tls));
         }
         Ok(self.tls.as_ref())
     }

@@ -43,7 +43,6 @@ fn refuse_encoding(error: impl Display) -> ExitCode {
 }
 
 /// Runs a member with `args` and the environment of this process, or prints the help or the version.
-#[must_use]
 pub fn run_member(args: &[String]) -> ExitCode {
     let mut env = match argv::variables(std::env::vars_os(), "ETCD_") {
         Ok(env) => env,

@@ -1,5 +1,6 @@
 //! How a member starts when the files of its log are damaged.
 
+use std::assert_matches;
 use std::path::Path;
 
 use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, RecoveryState};
@@ -83,7 +84,7 @@ fn discarded(folder: &Path, told: &BootOptions) -> Option<Identity> {
     let before = names(folder);
     let booted = open_log(|| FileDisk::new(folder), OPTIONS, told);
     if booted.is_err() {
-        assert!(matches!(booted, Err(BootError::Damage(_))));
+        assert_matches!(booted, Err(BootError::Damage(_)));
         assert_eq!(names(folder), before);
     }
     booted.ok().map(|booted| booted.recovered.identity)
@@ -106,7 +107,7 @@ fn a_damaged_log_that_others_can_restore_is_put_aside() {
     let folder = tempfile::tempdir().unwrap();
     damaged_log(folder.path(), 3);
     let booted = start(folder.path(), 3, 8).unwrap();
-    assert!(matches!(booted.result, BootResult::Discarded { aside: 1, .. }));
+    assert_matches!(booted.result, BootResult::Discarded { aside: 1, .. });
     assert_eq!(booted.recovered.identity.recovery_state, RecoveryState::Recovering);
     assert_eq!(booted.recovered.identity.incarnation, Incarnation(8));
     assert_ne!(booted.recovered.generation, Generation::first(Incarnation(6)), "the old state is not its own");

@@ -141,7 +141,7 @@ async fn ask_servers<R: Record>(conf: &ResolvConf, name: Name<'_>) -> io::Result
     let mut query = Packet::new_query(u16::from_ne_bytes(id));
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     query.questions.push(Question::new(name, R::TYPE.into(), CLASS::IN.into(), false));
-    *query.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES, version: 0 });
+    *query.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES, version: 0, flags: 0 });
     let mut servers = conf.servers.clone();
     if conf.rotates {
         servers.rotate_left(LOOKUPS.fetch_add(1, Ordering::Relaxed) % conf.servers.len());

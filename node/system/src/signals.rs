@@ -36,7 +36,6 @@ impl Signals {
 /// Terminates the process as if `signal` had killed it, as etcd does. systemd treats this as a clean exit, and a shell
 /// sees 128 plus the signal number. The function returns only in the first process of a container, which cannot be
 /// killed by its own signal. That process exits successfully, also as in etcd.
-#[must_use]
 pub fn end_by(signal: SignalKind) -> ExitCode {
     if std::process::id() == 1 {
         return ExitCode::SUCCESS;

@@ -98,9 +98,8 @@ fn shorten(text: &str, is_changed: bool) -> Part {
     let Excerpt { lines, bytes } = if is_changed { CHANGED } else { UNCHANGED };
     let first_lines: usize = text.split_inclusive('\n').take(lines).map(str::len).sum();
     let last_lines: usize = text.split_inclusive('\n').rev().take(lines).map(str::len).sum();
-    let mut from = (0..=first_lines.min(bytes)).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
-    let mut to =
-        (text.len() - last_lines.min(bytes)..text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
+    let mut from = text.floor_char_boundary(first_lines.min(bytes));
+    let mut to = text.ceil_char_boundary(text.len() - last_lines.min(bytes));
     if from >= to {
         (from, to) = (text.len(), text.len());
     }

@@ -25,7 +25,7 @@ impl Seeds {
         // Unlike `fetch_add`, this stops at the end of the range, so the counter cannot wrap around to seed 0.
         let advance = |seed: u64| (seed < self.to).then(|| seed + 1);
         let work = || {
-            while let Ok(seed) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance) {
+            while let Ok(seed) = next.try_update(Ordering::Relaxed, Ordering::Relaxed, advance) {
                 if !run(seed) {
                     next.store(self.to, Ordering::Relaxed);
                 }

@@ -54,11 +54,10 @@ impl Digest {
     /// Folds bytes and their number.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.number(bytes.len() as u64);
-        let mut chunks = bytes.chunks_exact(8);
-        for chunk in &mut chunks {
-            self.number(u64::from_le_bytes(chunk.try_into().expect("eight bytes")));
+        let (chunks, rest) = bytes.as_chunks();
+        for chunk in chunks {
+            self.number(u64::from_le_bytes(*chunk));
         }
-        let rest = chunks.remainder();
         if !rest.is_empty() {
             let mut word = [0; 8];
             word[..rest.len()].copy_from_slice(rest);

@@ -232,7 +232,7 @@ impl Scene<'_> {
                     return Err(Oracle::Recovery.violation(format!("{id:?} cannot convert etcd's data: {error}")));
                 }
                 // This etcd has not got as far as its own addition. After the switch, the member can recover without it.
-                Err(_) => return Ok(Some(disk).filter(|_| !is_switched)),
+                Err(_) => return Ok((!is_switched).then_some(disk)),
             },
             _ => {}
         }

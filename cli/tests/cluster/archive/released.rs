@@ -66,9 +66,9 @@ async fn the_archive_of_a_release_restores_its_recorded_states() {
             let words = ["get", "", "--from-key", "--user=root:sample", "-w", format];
             quoratectl(&server.endpoint, &words).output().unwrap().stdout
         };
-        assert_eq!(format!("{:x}", Sha256::digest(get("simple"))), plain_sum, "revision {revision}");
+        assert_eq!(hex::encode(Sha256::digest(get("simple"))), plain_sum, "revision {revision}");
         let kvs = kvs_as_jq_prints_them(&String::from_utf8(get("json")).unwrap());
-        assert_eq!(format!("{:x}", Sha256::digest(kvs)), json_sum, "revision {revision}");
+        assert_eq!(hex::encode(Sha256::digest(kvs)), json_sum, "revision {revision}");
         let v2 = quoratectl(&server.endpoint, &["--username=root:sample", "get", "/old/key"])
             .env("ETCDCTL_API", "2")
             .output()
@@ -93,7 +93,7 @@ async fn the_encrypted_archives_of_releases_restore_their_recorded_states() {
             archive.ok(&format!("archive export archive out.db --revision={revision} {identity}"));
             let mut server = start_export(&archive).await;
             let keys = quoratectl(&server.endpoint, &["get", "", "--from-key"]).output().unwrap().stdout;
-            assert_eq!(format!("{:x}", Sha256::digest(keys)), sum, "{release}, revision {revision}");
+            assert_eq!(hex::encode(Sha256::digest(keys)), sum, "{release}, revision {revision}");
             server.stop().await;
         }
     }

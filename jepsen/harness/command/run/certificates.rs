@@ -44,7 +44,10 @@ impl Certificate {
     pub(crate) fn verify(&self, address: &str) -> anyhow::Result<()> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(&self.identity.ca_file)?)?;
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         // In TLS 1.3 the client completes its handshake before the server notices that the client has no certificate.

@@ -9,9 +9,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use fuser::{
-    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BackgroundSession, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr,
+    WriteFlags,
 };
 use quorate_core::rng::Rng;
 
@@ -135,28 +136,28 @@ impl Filesystem for Files {
         &self,
         request: &Request,
         ino: INodeNo,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<fuser::BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
-        if let (Some(size), Some(data)) = (size, self.store().file(ino.0)) {
+        if let (Some(size), Some(data)) = (changes.size, self.store().file(ino.0)) {
             data.resize(offset(size));
         }
         self.getattr(request, ino, handle, reply);
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, _: Owner, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let node = Node::Folder(Names::new());
         let attributes = attributes(0, &node);
         match self.store().add(parent.0, name, node) {
@@ -201,11 +202,12 @@ impl Filesystem for Files {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
-        _: i32,
+        _: Mode,
+        _: Mode,
+        _: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let mut store = self.store();
@@ -282,17 +284,18 @@ impl Filesystem for Files {
         _: FileHandle,
         from: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        const KEEP_SIZE: i32 = 1;
+        // fuser names this flag only on Linux.
+        const KEEP_SIZE: FallocateFlags = FallocateFlags::from_bits_retain(1);
         let mut store = self.store();
         let is_full = store.is_full;
         match store.file(ino.0) {
-            _ if mode & !KEEP_SIZE != 0 => reply.error(Errno::EOPNOTSUPP),
+            _ if !KEEP_SIZE.contains(mode) => reply.error(Errno::EOPNOTSUPP),
             _ if is_full => reply.error(Errno::ENOSPC),
             Some(data) => {
-                if mode & KEEP_SIZE == 0 && data.bytes.len() < offset(from + length) {
+                if mode.is_empty() && data.bytes.len() < offset(from + length) {
                     data.resize(offset(from + length));
                 }
                 reply.ok();

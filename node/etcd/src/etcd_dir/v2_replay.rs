@@ -125,7 +125,8 @@ impl V2Store {
             return Ok(None);
         }
         self.index += 1;
-        let record = auth_record(path, Some(&lossy(&request.value)[..]).filter(|_| method != Method::Delete))?;
+        let value = (method != Method::Delete).then(|| lossy(&request.value));
+        let record = auth_record(path, value.as_deref())?;
         Ok(self.apply(record.map_or(Replayed::Nothing, Replayed::Auth)))
     }
 

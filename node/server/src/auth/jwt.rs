@@ -256,10 +256,12 @@ fn read(options: &JwtOptions) -> Result<Keys, LoadError> {
     let method = options.method;
     let (public, private) = (bytes(&options.public_key)?, bytes(&options.private_key)?);
     if is_symmetric(method) {
-        // One secret both signs and verifies. etcd reads it from the private key file. An empty secret is rejected,
+        // One secret both signs and verifies. etcd reads it from the private key file. The library rejects an empty secret,
         // because anyone could sign tokens with it.
-        let secret = private.filter(|secret| !secret.is_empty()).ok_or(LoadError::Missing)?;
-        return Ok(Keys::new(Some(EncodingKey::from_secret(&secret)), DecodingKey::from_secret(&secret)));
+        let secret = private.ok_or(LoadError::Missing)?;
+        let sign = EncodingKey::from_secret(&secret).map_err(|_| LoadError::Missing)?;
+        let verify = DecodingKey::from_secret(&secret).map_err(|_| LoadError::Missing)?;
+        return Ok(Keys::new(Some(sign), verify));
     }
     let wrong = |path: &Option<PathBuf>, error: KeyError| LoadError::Invalid {
         method,
@@ -448,7 +450,7 @@ mod tests {
         let is_valid = |times: serde_json::Value| {
             let mut claims = json!({ "username": "alice", "revision": 7.0 });
             claims.as_object_mut().unwrap().append(&mut times.as_object().unwrap().clone());
-            let key = EncodingKey::from_secret(b"one");
+            let key = EncodingKey::from_secret(b"one").unwrap();
             jwt.verify(&jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key).unwrap()).is_some()
         };
         for good in [json!({}), json!({ "exp": now + 60, "nbf": now - 5 }), json!({ "exp": now as f64 + 60.5 })] {
@@ -470,7 +472,7 @@ mod tests {
             let claims = format!(r#"{{"username":"alice","revision":7{claims}}}"#);
             let signed = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
             let secret = std::fs::read(file("rsa.pem")).unwrap();
-            let key = EncodingKey::from_secret(&secret);
+            let key = EncodingKey::from_secret(&secret).unwrap();
             let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), &key, Algorithm::HS256).unwrap();
             let jwt = Jwt::new(parse(&options("HS256", "rsa")).unwrap()).unwrap();
             jwt.verify(&format!("{signed}.{signature}")).is_some()

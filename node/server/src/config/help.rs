@@ -30,7 +30,7 @@ pub(crate) const USAGE_TEXT: &str = "Usage:
 /// All flags with their defaults, types and descriptions. `--help` prints this text to stdout.
 pub(crate) const FLAGS_TEXT: &str = {
     // The first pass measures the text, and the second writes it.
-    const TEXT: Text<{ Text::<0>::render().len }> = Text::render();
+    static TEXT: Text<{ Text::<0>::render().len }> = Text::render();
     match str::from_utf8(&TEXT.bytes) {
         Ok(text) => text,
         Err(_) => panic!("the text consists of whole strings"),

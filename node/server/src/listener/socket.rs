@@ -142,7 +142,7 @@ impl Accepted {
                 stream.async_io(Interest::READABLE, &mut peek).await?
             }
         };
-        Ok(Some(first[0]).filter(|_| read > 0))
+        Ok((read > 0).then_some(first[0]))
     }
 
     pub(super) fn into_stream(self, is_from_peer: bool) -> Stream {

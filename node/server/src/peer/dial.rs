@@ -18,7 +18,6 @@ use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Streaming};
 use tower::ServiceExt as _;
-use tower::util::BoxService;
 use tracing::{info, warn};
 
 use super::failure::suggests_death;
@@ -214,15 +213,14 @@ async fn open_watched_channel(
     // After a TLS handshake, the peer may have to check this member's address in DNS before it sends anything.
     let first_silence = if url.is_secure() { silence.max(HANDSHAKE_TIMEOUT) } else { silence };
     let (url, connector) = target(url, connector);
-    // Without the box, Rust 1.90 cannot prove that this function's future is `Send`.
-    let connector = BoxService::new(connector.map_response(move |stream: TokioIo<_>| {
+    let connector = connector.map_response(move |stream: TokioIo<_>| {
         TokioIo::new(SilenceLimit::new(
             stream.into_inner(),
             Arc::clone(&pulse),
             first_silence,
             silence.max(SILENCE_MIN),
         ))
-    }));
+    });
     Endpoint::from_shared(url)?
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)

@@ -47,7 +47,7 @@ impl Reaper {
                 // Only direct children are signalled, because their IDs cannot be reused until this process has reaped them.
                 Self::Subreaper if has_children => children()?,
                 Self::Subreaper => Vec::new(),
-                Self::Variable(name) => with_descendants([children()?, with_variable(name)].concat())?,
+                Self::Variable(name) => with_descendants([children()?, with_variable(name)?].concat())?,
             };
             if !has_children && found.is_empty() {
                 return Ok(());

@@ -25,7 +25,7 @@ impl ProcessInfo {
     #[must_use]
     pub fn of(pid: Pid) -> Option<Self> {
         let id = sysinfo::Pid::from_u32(pid.as_raw_pid().cast_unsigned());
-        Self::new(read(ProcessesToUpdate::Some(&[id]), UpdateKind::Never).process(id)?)
+        Self::new(read(ProcessesToUpdate::Some(&[id]), UpdateKind::Never).ok()?.process(id)?)
     }
 
     pub(super) fn all() -> io::Result<Vec<Self>> {
@@ -35,7 +35,7 @@ impl ProcessInfo {
         {
             return Err(io::Error::other("/proc is not mounted for this PID namespace"));
         }
-        let system = read(ProcessesToUpdate::All, UpdateKind::Never);
+        let system = read(ProcessesToUpdate::All, UpdateKind::Never)?;
         let mut all: Vec<Self> = system.processes().values().filter_map(Self::new).collect();
         all.sort_by_key(|process| process.pid.as_raw_pid());
         Ok(all)
@@ -52,10 +52,10 @@ impl ProcessInfo {
 }
 
 /// Returns the processes that have started with the environment variable `name` set to 1, and that this user may inspect.
-pub(super) fn with_variable(name: &str) -> Vec<Pid> {
-    let (system, entry) = (read(ProcessesToUpdate::All, UpdateKind::Always), OsString::from(format!("{name}=1")));
+pub(super) fn with_variable(name: &str) -> io::Result<Vec<Pid>> {
+    let (system, entry) = (read(ProcessesToUpdate::All, UpdateKind::Always)?, OsString::from(format!("{name}=1")));
     let found = system.processes().values().filter(|process| process.environ().contains(&entry));
-    found.filter_map(|process| to_pid(process.pid())).collect()
+    Ok(found.filter_map(|process| to_pid(process.pid())).collect())
 }
 
 /// Returns the descendants of this process.
@@ -84,12 +84,12 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
     chain
 }
 
-/// Reads the `selected` processes. On Linux, sysinfo also raises this process's soft limit of open files.
-fn read(selected: ProcessesToUpdate<'_>, environment: UpdateKind) -> System {
-    let (mut system, details) =
-        (System::new(), ProcessRefreshKind::nothing().without_tasks().with_environ(environment));
+/// Reads the `selected` processes.
+fn read(selected: ProcessesToUpdate<'_>, environment: UpdateKind) -> io::Result<System> {
+    let mut system = System::new().map_err(io::Error::other)?;
+    let details = ProcessRefreshKind::nothing().without_tasks().with_environ(environment);
     system.refresh_processes_specifics(selected, false, details);
-    system
+    Ok(system)
 }
 
 fn to_pid(id: sysinfo::Pid) -> Option<Pid> {
@@ -114,7 +114,7 @@ mod tests {
         while !ProcessInfo::of(pid).unwrap().is_stopped && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
         }
-        let (info, marked, descendants) = (ProcessInfo::of(pid), with_variable(&name), descendants().unwrap());
+        let (info, marked, descendants) = (ProcessInfo::of(pid), with_variable(&name).unwrap(), descendants().unwrap());
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(info, Some(ProcessInfo { pid, parent: Some(getpid()), is_stopped: true, name: "sleep".to_owned() }));

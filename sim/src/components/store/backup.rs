@@ -87,7 +87,8 @@ pub(super) fn save(view: &View, rows: &(dyn Rows + Sync), rng: &mut Rng) -> Outc
         bytes.extend(piece.ok_or("the backup is shorter than announced")?);
     }
     let file = succeeds("opening the backup", EtcdFile::open(Bytes::from(bytes)))?;
-    let at = Some(readable_revision(view, rng)).filter(|_| rng.chance(1, 2));
+    let revision = readable_revision(view, rng);
+    let at = rng.chance(1, 2).then_some(revision);
     let (found, expected) = (succeeds("HashKV", view.hash_kv(rows, at))?, succeeds("hashing", file.hash_kv(at))?);
     same!("HashKV", (found.revision, found.hash), (expected.revision, expected.hash));
     Ok(file)

@@ -61,7 +61,7 @@ impl Load {
         for member in 0..self.members.len() {
             tasks.spawn(Arc::clone(&self).reconnect(member));
         }
-        for number in 0.. {
+        for number in 0..u64::MAX {
             ticks.tick().await;
             tasks.spawn(Arc::clone(&self).put(number));
             while tasks.try_join_next().is_some() {}

@@ -106,7 +106,8 @@ fn put_go(
 
 /// The process's start time in Unix seconds, with two decimal places.
 static START: LazyLock<String> = LazyLock::new(|| {
-    seconds(read_stat().map_or(0, |stat| sysinfo::System::boot_time() * TICKS_PER_SECOND + stat.starttime))
+    let times = sysinfo::System::boot_time().ok().zip(read_stat());
+    seconds(times.map_or(0, |(boot, stat)| boot * TICKS_PER_SECOND + stat.starttime))
 });
 
 /// Bytes received and sent over IP, from /proc/net/netstat: a line of names, then one of numbers.
