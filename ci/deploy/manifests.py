@@ -85,7 +85,6 @@ def serves(what, members, endpoints):
 def idle_memory(members, endpoints):
     """Returns each member's anonymous memory in bytes, after some requests and metrics scrapes."""
     tls = ssl.create_default_context(cafile=f"{CERTS}/ca.crt")
-    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
     tls.load_cert_chain(f"{CERTS}/tls.crt", f"{CERTS}/tls.key")
     for n in range(100):
         endpoint = endpoints[n % len(endpoints)]

@@ -27,7 +27,6 @@ OBJECTS = "/api/v1/namespaces/default/configmaps"
 def connect(port: int, timeout: float = 30) -> http.client.HTTPSConnection:
     """Returns a connection to the API server or to a member."""
     context = ssl.create_default_context(cafile="ca.crt")
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.load_cert_chain("tls.crt", "tls.key")
     return http.client.HTTPSConnection("127.0.0.1", port, context=context, timeout=timeout)
 

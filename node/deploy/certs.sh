@@ -26,7 +26,9 @@ trap 'rm -r "$work"' EXIT
 ssl() { openssl "$@" 2>"$work/log" || { cat "$work/log" >&2; exit 1; }; }
 
 if [ ! -e ca.crt ] && [ ! -e ca.key ]; then
-  ssl req -x509 "${key[@]}" -keyout ca.key -out ca.crt -days 3650 -subj "/CN=Quorate CA"
+  # Strict clients, such as Python's, refuse a CA without a key usage.
+  ssl req -x509 "${key[@]}" -keyout ca.key -out ca.crt -days 3650 -subj "/CN=Quorate CA" \
+    -addext keyUsage=critical,keyCertSign,cRLSign
 elif [ ! -e ca.crt ] || [ ! -e ca.key ]; then
   echo "$folder has only one of ca.crt and ca.key: put the other back, or use a new directory for a new CA" >&2
   exit 1

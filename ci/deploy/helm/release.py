@@ -36,7 +36,6 @@ def encode(text: str) -> str:
 @functools.cache
 def tls(certificate: str | None) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=CERTS / "ca.crt")
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.check_hostname = False  # The test reaches pods by their addresses.
     if certificate:
         context.load_cert_chain(CERTS / certificate, CERTS / "tls.key")

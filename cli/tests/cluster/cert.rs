@@ -229,7 +229,8 @@ fn a_missing_root_and_a_ca_that_clients_share_with_peers_are_reported() {
 #[ignore = "needs OpenSSL 3"]
 fn certs_sh_keeps_its_ca() {
     let shell = Shell::after("certs.sh new a; cp -a new old; certs.sh new b fd00::1; quoratectl cert renew new");
-    shell.ok("cmp old/ca.key new/ca.key; openssl verify -CAfile old/ca.crt -verify_ip fd00::1 new/tls.crt");
+    shell
+        .ok("cmp old/ca.key new/ca.key; openssl verify -x509_strict -CAfile old/ca.crt -verify_ip fd00::1 new/tls.crt");
     shell.fails("rm new/ca.key; certs.sh new c", "ca.key");
     shell.ok("cmp old/ca.crt new/ca.crt");
 }
