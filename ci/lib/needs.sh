@@ -78,11 +78,11 @@ need() {
         from_debian aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu
         [ -f /usr/aarch64-linux-gnu/lib/libc.a ] || from_debian /usr/aarch64-linux-gnu/lib/libc.a libc6-dev-arm64-cross
         [ -d "$(rustc --print target-libdir --target aarch64-unknown-linux-gnu)" ] ||
-          from_conda rust=1.94 rust-std-aarch64-unknown-linux-gnu=1.94
+          skip "Rust's library for arm64: rustup target add aarch64-unknown-linux-gnu"
         ;;
       macos-rust)
         [ -d "$(rustc --print target-libdir --target aarch64-apple-darwin)" ] ||
-          from_conda rust-std-aarch64-apple-darwin=1.94 rust=1.94
+          from_conda rust-std-aarch64-apple-darwin=1.96 rust=1.96
         ;;
       java) has_version javac 25 || from_conda openjdk=25 ;;
       node) has_version node 26 || from_conda nodejs=26 ;;

@@ -10,7 +10,8 @@ runs:
       env:
         VERSION: "1.100"
       run: |
-        rustup toolchain install "$VERSION" --no-self-update --profile minimal --component clippy,rustfmt,llvm-tools
+        rustup toolchain install "$VERSION" --no-self-update --profile minimal --component clippy,rustfmt,llvm-tools \
+          --target aarch64-apple-darwin,aarch64-unknown-linux-gnu
         rustup default "$VERSION"
     - uses: actions/setup-go@v6
       with:
