@@ -1,5 +1,7 @@
 //! Go's quoted strings (`%q`): double quotes with escapes, or backquotes around raw text.
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 /// Puts `bytes` in double quotes, and escapes everything that is not printable UTF-8.
 pub fn quote(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
@@ -38,15 +40,10 @@ fn push_hex(byte: u8, out: &mut String) {
     out.extend(['\\', 'x', digit(byte >> 4), digit(byte & 15)]);
 }
 
-/// Returns whether Go prints `c`, which is not ASCII, unescaped. It does so for letters, marks, numbers and symbols.
+/// Returns whether Go prints `c`, which is not ASCII, unescaped. It does so for letters, marks, numbers, punctuation and
+/// symbols.
 fn is_printable(c: char) -> bool {
-    if c.is_whitespace() {
-        return false;
-    }
-    // `escape_debug` escapes unprintable characters, but also a leading combining mark. So put a letter first.
-    let mut word = String::from("a");
-    word.push(c);
-    !word.escape_debug().any(|e| e == '{')
+    !matches!(c.general_category_group(), GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
 }
 
 /// Decodes a string in double quotes or backquotes. Returns `None` unless `text` is exactly one valid quoted string.
