@@ -14,6 +14,7 @@ use quorate_system::platform;
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
+    quorate_allocator::configure();
     quorate_system::commit::set(option_env!("QUORATE_COMMIT"), env!("CARGO_MANIFEST_DIR"));
     if Memory::of_process().is_tight() {
         quorate_allocator::release_promptly(memory::limit_bytes().unwrap_or(u64::MAX));
