@@ -94,7 +94,8 @@ mod tests {
 
     fn timeout_of(content_type: &str, text: &str) -> Option<Duration> {
         let headers = [("content-type", content_type), ("grpc-timeout", text)];
-        timeout(&headers.into_iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect())
+        let headers = headers.map(|(name, value)| (name.parse().unwrap(), value.as_bytes().try_into().unwrap()));
+        timeout(&HeaderMap::from_iter(headers))
     }
 
     #[test]

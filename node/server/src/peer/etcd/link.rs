@@ -216,7 +216,7 @@ impl Transport {
             .header(header::CLUSTER_ID, format!("{:x}", identity.cluster.0))
             .header(header::SERVER_VERSION, version.to_string())
             .header(header::MIN_CLUSTER_VERSION, http::MIN_CLUSTER_VERSION)
-            .header(header::PEER_URLS, self.directory.urls().join(","));
+            .header(header::PEER_URLS, self.directory.urls().join(",").into_bytes());
         request.body(body).map_err(LinkError::http)
     }
 
