@@ -35,7 +35,7 @@ jobs:
       # The profile is published too, because the release cannot be reproduced without it.
       - run: ci/deploy/train.sh "$PROFILE_FILE" && install -D -m 644 -t target/dist "$PROFILE_FILE"
       - run: QUORATE_PROFILE=$PROFILE_FILE QUORATE_PACKAGES="deb rpm" node/deploy/release.sh target/dist
-      - run: sudo env QUORATE_CI=1 ci/deploy/packages.sh target/dist
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" QUORATE_CI=1 ci/deploy/packages.sh target/dist
       - name: Build the image, and check that it serves and names the commit
         shell: bash
         run: |

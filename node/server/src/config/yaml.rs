@@ -98,7 +98,7 @@ pub(super) struct Parsed {
 pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, YamlError> {
     // Text copied from a web page can contain non-breaking spaces, which YAML does not treat as whitespace.
     let text = decode(bytes)?.replace('\u{a0}', " ");
-    // The parser would treat a NUL as the end of the file, and silently drop the rest.
+    // The parser's own message would not name the likely cause.
     if let Some(at) = text.find('\0') {
         let line = text[..at].split('\n').count();
         return Err(YamlError::AtLine { line, problem: Problem::Nul });
