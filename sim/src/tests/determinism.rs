@@ -13,7 +13,7 @@ fn setup(seed: u64) -> Setup {
 fn every_seed_run_twice_leaves_the_same_trace() {
     for (seed, scheduler) in (0..8).zip([Scheduler::Madsim, Scheduler::Queue].into_iter().cycle()) {
         let run = |setup, log| scheduler.run(setup, log);
-        let (one, two) = (run(setup(seed), false), Scheduler::Queue.run(setup(seed), true));
+        let (one, two) = (run(setup(seed), false), run(setup(seed), true));
         let first_difference = || {
             let again = run(setup(seed), true);
             let (two, again) = (two.log.clone().unwrap_or_default(), again.log.unwrap_or_default());
