@@ -27,7 +27,8 @@ impl FinalPhase {
     ) -> Verdict {
         oracles.suspicions.raise(violation.clone())?;
         match self.phase {
-            phase if phase.is_calm() => {
+            // The recovery's only deadline is that of an awaited restore, and a cluster that awaits one serves no load.
+            phase if phase.is_calm() || matches!(phase, Phase::Recovering { .. }) => {
                 if now > *self.overdue_since.get_or_insert(now) + OVERDUE_TIME_MAX && !is_catching_up(oracles, now) {
                     let late = OVERDUE_TIME_MAX / SECOND;
                     let describe =
