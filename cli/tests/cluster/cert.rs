@@ -227,6 +227,17 @@ fn a_missing_root_and_a_ca_that_clients_share_with_peers_are_reported() {
 
 #[test]
 #[ignore = "needs OpenSSL 3"]
+fn renewals_within_one_second_succeed_with_a_ca_whose_signatures_repeat() {
+    let shell = Shell::after(
+        "mkdir -p pki/ca; openssl req -x509 -newkey rsa:2048 -nodes -keyout pki/ca/ca.key -out pki/ca/ca.crt -subj /CN=own
+         quoratectl cert create pki m --client root",
+    );
+    let output = shell.ok("for round in 1 2 3; do quoratectl cert renew pki; done");
+    assert_eq!(output.matches("Renewed pki/clients/root/client.crt").count(), 3, "{output}");
+}
+
+#[test]
+#[ignore = "needs OpenSSL 3"]
 fn certs_sh_keeps_its_ca() {
     let shell = Shell::after("certs.sh new a; cp -a new old; certs.sh new b fd00::1; quoratectl cert renew new");
     shell

@@ -151,7 +151,8 @@ impl Renewal {
                 eprintln!("Warning: {} is {why}.", path.display());
             }
             text = old.replace_in(&text, &new);
-            if Cert::from_pem(path, &text)?.contains(old) {
+            // RSA and Ed25519 give the same certificate again if it is renewed within the same second.
+            if new != *old && Cert::from_pem(path, &text)?.contains(old) {
                 return Err(CertError::Label(path.to_owned()));
             }
             lines += &format!("Renewed {}, {}\n", path.display(), self.validity.describe(&new));
