@@ -246,7 +246,9 @@ async fn continue_writing(cluster: &Cluster, state: &mut State) -> anyhow::Resul
 
     ask!(client, AuthEnable, pb::AuthEnableRequest {});
     let logins = ["root", "alice", "bob"].map(|name| (name, password(name)));
-    for (name, password) in logins.into_iter().chain(PASSWORDS.map(|password| (USER, password.to_owned()))) {
+    // The empty password is a documented difference: only etcd lets it log in.
+    let changed = PASSWORDS.into_iter().filter(|password| !password.is_empty());
+    for (name, password) in logins.into_iter().chain(changed.map(|password| (USER, password.to_owned()))) {
         note(state, format!("login of {name} with {password:?}"), client.log_in(name, &password).await?.is_some());
     }
     Ok(())
