@@ -16,7 +16,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
-          go-version-file: node/tls/testdata/reference/go.mod
+          go-version: "1.27"
           cache: false
       - name: Select the version of Rust
         run: rustup toolchain install 1.100 --no-self-update --profile minimal && rustup default 1.100

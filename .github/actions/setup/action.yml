@@ -15,7 +15,7 @@ runs:
         rustup default "$VERSION"
     - uses: actions/setup-go@v6
       with:
-        go-version-file: node/tls/testdata/reference/go.mod
+        go-version: "1.27"
         cache: false
     - uses: actions/setup-python@v6
       with:

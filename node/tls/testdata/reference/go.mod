@@ -1,4 +1,4 @@
 module reference
 
-// The tests and the workflows use exactly this version, because even patch releases change their verdicts.
-go 1.27.5
+// etcd 3.7.5 is built with this version. The tests use exactly it, because even patch releases change their verdicts.
+go 1.26.12
