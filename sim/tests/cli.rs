@@ -38,7 +38,11 @@ fn a_migration_replays_its_schedule_and_writes_a_report() {
     let [schedule, page, wipe] = paths.each_ref().map(|path| path.to_str().unwrap());
     let replayed = run(&["migration", "--seed", "0", "--schedule", schedule, "--report", page]);
     assert!(replayed.status.success() && replayed.stderr.is_empty(), "{replayed:?}");
-    assert!(replayed.stdout.starts_with(&run(&["migration", "--seed", "0"]).stdout));
+    let [original, replay] = [&run(&["migration", "--seed", "0"]), &replayed].map(|output| {
+        let text = String::from_utf8_lossy(&output.stdout);
+        String::from_iter(text.split_inclusive('\n').filter(|line| !line.contains("wall seconds")))
+    });
+    assert!(replay.starts_with(&original), "{original}\n{replay}");
     assert!(fs::read_to_string(page).unwrap().contains("starts etcd"));
     refused(&["migration", "--seed", "0", "--schedule", wipe], "a migration supports neither damaged members");
     paths.iter().for_each(|path| fs::remove_file(path).unwrap());
