@@ -130,9 +130,7 @@ struct Side {
 impl Side {
     async fn start(setup: &Setup, implementation: Implementation) -> anyhow::Result<Self> {
         let mut cluster = Cluster::new(setup)?;
-        // Only etcd allows all origins by default.
-        let flags = ["--enable-v2=true", "--strict-reconfig-check=false", "--cors=*"].map(String::from);
-        cluster.launch(setup, implementation, &flags)?;
+        cluster.launch(setup, implementation, &["--enable-v2=true".into(), "--strict-reconfig-check=false".into()])?;
         let clients = Client::all(&cluster);
         let mut names = vec![("$unused0".into(), free_address()?), ("$unused1".into(), free_address()?)];
         let mut ids = Vec::new();

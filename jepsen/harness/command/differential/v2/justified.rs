@@ -14,7 +14,7 @@ use crate::differential::justified::Uses;
 pub(crate) const LIST: &[(&str, &str)] = &[
     ("padding", "members, users and the cluster version take indexes only in etcd, so the test adds refreshes until the indexes are equal"),
     ("directory-ttl", "updating a directory works as in etcd 3.4; etcd 3.5 returns error 300, and then Quorate does not get the request"),
-    ("headers", "the values of Date, X-Raft-Index and X-Raft-Term belong to each cluster, and a body may be chunked or have a length"),
+    ("headers", "the values of Date, X-Raft-Index and X-Raft-Term belong to each cluster, a body may be chunked or have a length, and only etcd sends CORS headers unasked"),
     ("redirects", "an unclean path is redirected with the status of Quorate's other routes; only the location is compared"),
     ("order", "etcd lists nodes in arbitrary order unless asked to sort, and both servers order members by their random IDs"),
     ("times", "the servers get a request at different times, and Quorate's ttl may be one higher because it rounds differently"),
@@ -75,6 +75,8 @@ pub(super) fn reconcile(request: &Request, responses: &mut [Response; 2], skew: 
 
 fn headers(response: &mut Response) {
     response.headers.retain(|name, _| !matches!(name.as_str(), "content-length" | "transfer-encoding"));
+    // The requests have no `Origin`, so only etcd sends the headers for other web sites.
+    response.headers.retain(|name, _| !name.starts_with("access-control-"));
     for name in ["date", "x-raft-index", "x-raft-term"] {
         response.headers.entry(name.into()).and_modify(String::clear);
     }
