@@ -9,7 +9,8 @@ from pathlib import Path
 
 SOURCES = Path(__file__).resolve().with_suffix("")
 CREATE = "quoratectl cert create pki m=m.corp.test,10.0.0.1 --client root"
-RENEW = "quoratectl cert renew pki --ca --ca-days 5000"
+# With the same validity, an RSA CA would issue the same bytes again within one second.
+RENEW = "quoratectl cert renew pki --days 400 --ca --ca-days 5000"
 INSPECT = "quoratectl cert inspect pki"
 
 PSS = "-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:32"
