@@ -41,9 +41,9 @@ pub(super) struct Newest {
 #[derive(Clone, Copy, Debug)]
 enum Detail {
     Put(Meta),
-    /// The put that the tombstone ends, while it is retained. It takes the place of the metadata, so deleting many keys
-    /// adds nothing to [`Replaced`].
-    Delete(Option<Rev>),
+    /// The put that the tombstone ends, with the put's metadata, until compaction removes the put. Deleting many keys
+    /// therefore adds nothing to [`Replaced`], and reading their last state needs no records.
+    Delete(Option<(Rev, Meta)>),
 }
 
 /// All retained revisions of one key.
@@ -106,14 +106,10 @@ impl Item for Newest {
 impl Numbers<10> for Newest {
     #[inline]
     fn to_numbers(&self) -> [u64; 10] {
-        let (put, [age, version, lease]) = match self.detail {
-            Detail::Put(Meta { create, version, lease }) => {
-                let meta = [self.last.main().0.wrapping_sub(create.0), version, lease.map_or(0, |lease| lease.0)];
-                (self.last, meta.map(i64::cast_unsigned))
-            }
-            // No put has the revision 0.
-            Detail::Delete(put) => (put.unwrap_or_default(), [0; 3]),
-        };
+        // No put has the revision 0.
+        let (put, Meta { create, version, lease }) = self.newest_put().unwrap_or((Rev::default(), Meta::TOMBSTONE));
+        let [age, version, lease] =
+            [put.main().0.wrapping_sub(create.0), version, lease.map_or(0, |lease| lease.0)].map(i64::cast_unsigned);
         let [main, sub, size] = put.to_numbers();
         let [position, len] = self.older.to_numbers();
         // Without older revisions, the last two numbers follow from the rest of the entry.
@@ -139,17 +135,15 @@ impl Numbers<10> for Newest {
     fn from_numbers(numbers: [u64; 10], stamp: Option<Stamp>) -> Self {
         let [main, sub, size, age, version, lease, position, len, due_age, older] = numbers;
         let put = Rev::from_numbers([main, sub, size]);
+        let meta = Meta {
+            create: Revision(main.wrapping_sub(age).cast_signed()),
+            version: version.cast_signed(),
+            lease: (lease != 0).then_some(LeaseId(lease.cast_signed())),
+        };
         let (last, detail, due_without_older) = match stamp.map(Rev::from_stamp) {
             Some(tombstone) if main == 0 => (tombstone, Detail::Delete(None), due(tombstone, None)),
-            Some(tombstone) => (tombstone, Detail::Delete(Some(put)), tombstone.main()),
-            None => {
-                let meta = Meta {
-                    create: Revision(main.wrapping_sub(age).cast_signed()),
-                    version: version.cast_signed(),
-                    lease: (lease != 0).then_some(LeaseId(lease.cast_signed())),
-                };
-                (put, Detail::Put(meta), NEVER)
-            }
+            Some(tombstone) => (tombstone, Detail::Delete(Some((put, meta))), tombstone.main()),
+            None => (put, Detail::Put(meta), NEVER),
         };
         let due = if len == 0 { due_without_older } else { Revision(main.wrapping_sub(due_age).cast_signed()) };
         let (usual_bytes, difference, is_less) = (len * u64::from(put.value_bytes()), older >> 2, older & 2 != 0);
@@ -187,6 +181,15 @@ impl Newest {
     fn deleted(&self) -> Option<Rev> {
         match self.detail {
             Detail::Put(_) => None,
+            Detail::Delete(put) => put.map(|(rev, _)| rev),
+        }
+    }
+
+    /// Returns the newest retained put and its metadata, even if the key has been deleted since.
+    #[inline]
+    fn newest_put(&self) -> Option<(Rev, Meta)> {
+        match self.detail {
+            Detail::Put(meta) => Some((self.last, meta)),
             Detail::Delete(put) => put,
         }
     }
@@ -225,7 +228,7 @@ impl Newest {
         let last = self.last.replaced(self.meta().lease.is_some());
         match &mut next.detail {
             Detail::Put(_) => self.push_older(last, through, replaced),
-            Detail::Delete(put) => *put = Some(last),
+            Detail::Delete(put) => *put = Some((last, self.meta())),
         }
         *self = Self { last: next.last, detail: next.detail, due: self.due.min(next.last.main()), ..*self };
     }
@@ -284,12 +287,16 @@ impl Versions<'_> {
         (!rev.is_tombstone()).then_some(rev)
     }
 
-    /// Derives the metadata of the older put at (`main`, `sub`) from the newest revision, which saves reading its
-    /// record. Returns `None` if that put had a lease, or if the key has been deleted since.
+    /// Derives the metadata of the put at (`main`, `sub`) from the newest put, which saves reading its record.
+    /// Returns `None` if the put is not the newest one and had a lease, or if the key has been created again since.
     pub(super) fn former_meta(&self, main: Revision, sub: u32) -> Option<Meta> {
-        let (rev, count) = self.older(|rev| (rev.main(), rev.sub()) <= (main, sub))?;
-        let later = i64::try_from(self.newest.earlier() - count + 1).ok()?;
-        let meta = Meta { version: self.meta().version - later, lease: None, ..self.meta() };
+        let (newest, meta) = self.newest.newest_put()?;
+        if (newest.main(), newest.sub()) == (main, sub) {
+            return Some(meta);
+        }
+        let (rev, count) = self.replaced.newest(self.newest.older, |rev| (rev.main(), rev.sub()) <= (main, sub))?;
+        let later = i64::try_from(self.newest.older.len() - count + 1).ok()?;
+        let meta = Meta { version: meta.version - later, lease: None, ..meta };
         let is_same_generation = meta.version > 0;
         ((rev.main(), rev.sub()) == (main, sub) && is_same_generation && !rev.had_lease()).then_some(meta)
     }

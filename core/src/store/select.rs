@@ -86,9 +86,7 @@ impl<'a> Selection<'a> {
             return versions.live().map(|(rev, meta)| Found { key, rev, meta: Some(meta) });
         };
         let rev = versions.at(at)?;
-        let meta =
-            if rev == versions.last() { Some(versions.meta()) } else { versions.former_meta(rev.main(), rev.sub()) };
-        Some(Found { key, rev, meta })
+        Some(Found { key, rev, meta: versions.former_meta(rev.main(), rev.sub()) })
     }
 
     fn passes(&self, found: &mut Found<'_>, allowance: &mut Allowance) -> bool {
@@ -111,7 +109,13 @@ impl<'a> Selection<'a> {
     }
 
     /// Converts `found` to pairs without values, each with its sub revision. All keys share one allocation.
-    pub(super) fn pairs(&self, found: Vec<Found<'_>>, allowance: &mut Allowance) -> Vec<(KeyValue, u32)> {
+    pub(super) fn pairs(&self, mut found: Vec<Found<'_>>, allowance: &mut Allowance) -> Vec<(KeyValue, u32)> {
+        // Records are stored in revision order, so consecutive reads in this order often hit the same block.
+        let mut unknown = Vec::from_iter(found.iter_mut().filter(|found| found.meta.is_none()));
+        unknown.sort_unstable_by_key(|found| found.rev);
+        for found in unknown {
+            self.meta(found, allowance);
+        }
         let mut keys = Vec::with_capacity(found.iter().map(|found| found.key.len()).sum());
         found.iter().for_each(|found| found.key.append_to(&mut keys));
         let mut keys = Bytes::from(keys);

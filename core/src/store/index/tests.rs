@@ -24,7 +24,9 @@ fn any_entry() -> impl Strategy<Value = Newest> {
         if let Some((position, len, due)) = replaced {
             if put.is_none() && len % 2 == 0 {
                 let put = Rev::put(Revision(due.min(main).max(1)), position, len as usize >> 2);
-                entry.detail = Detail::Delete(Some(put.replaced(sub % 2 == 0)));
+                let lease = (sub % 2 == 0).then_some(LeaseId(!due));
+                let meta = Meta { create: Revision(put.main().0 >> (len % 7)), version: due, lease };
+                entry.detail = Detail::Delete(Some((put.replaced(lease.is_some()), meta)));
             }
             (entry.older, entry.due) = (Older::from_numbers([position.into(), len.into()]), Revision(due.min(main)));
             (entry.older_bytes, entry.starts_deleted) = (due.cast_unsigned() >> 2, position % 2 == 0);
