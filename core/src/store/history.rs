@@ -1,4 +1,7 @@
 //! Reads past events for watchers that are catching up.
+//!
+//! Their keys and values are copied out of the backend's buffers, because a slow watcher may keep one event long after
+//! the others.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -6,7 +9,7 @@ use core::ops::ControlFlow;
 use super::range::key_value;
 use super::revisions::Rev;
 use super::rows::{self, Record};
-use super::values::detach;
+use super::values::{COPIED_PAIRS_MAX, detach};
 use super::{Event, RevisionEvents, View};
 use crate::error::Error;
 use crate::request::KeyValue;
@@ -100,7 +103,7 @@ impl View {
             bytes += EVENT_BYTES + record.key.len() as u64;
             if is_wanted(&record.key) {
                 bytes += record.put.map_or(0, |put| u64::from(put.value_bytes));
-                let event = event(main, sub, record);
+                let event = event(main, sub, Record { key: detach(record.key), ..record });
                 // A value below the floor is never returned, even if its rows still exist.
                 let event = if main > self.floor { self.with_previous(event) } else { event };
                 bytes += if previous { event.previous_cost() } else { 0 };
@@ -116,11 +119,20 @@ impl View {
         let seen = found.last().map_or(Revision(whole.0 - 1), |events| events.revision);
         assert!(seen >= last, "records of revisions {}..={last} are missing", seen.next());
         found.retain(|revision| !revision.events.is_empty());
-        let values = self.values(rows);
-        for event in found.iter_mut().flat_map(|events| &mut events.events).filter(|event| !event.deleted) {
-            event.kv.value = values.value(&event.kv.key, event.kv.mod_revision, event.sub);
-        }
+        self.fill_events(rows, found.iter_mut().flat_map(|events| &mut events.events));
         Ok((found, last))
+    }
+
+    /// Fills in the values of `events`, which are in revision order. The values are read in key order, as for a list.
+    fn fill_events<'a>(&self, rows: &dyn Rows, events: impl Iterator<Item = &'a mut Event>) {
+        let mut puts = Vec::from_iter(events.filter(|event| !event.deleted));
+        for puts in puts.chunks_mut(COPIED_PAIRS_MAX) {
+            let mut pairs = Vec::from_iter(puts.iter().map(|event| (event.kv.clone(), event.sub)));
+            self.values(rows).fill(&mut pairs, self.floor);
+            for (event, (kv, _)) in puts.iter_mut().zip(pairs) {
+                event.kv.value = detach(kv.value);
+            }
+        }
     }
 
     /// Calls `visit` with each stored event of `revision` and the size of its value. The events have neither a value nor a
@@ -154,9 +166,7 @@ impl View {
                 events.push(self.with_previous(event));
             }
         });
-        for event in events.iter_mut().filter(|event| !event.deleted) {
-            event.kv.value = self.values(rows).value(&event.kv.key, revision, event.sub);
-        }
+        self.fill_events(rows, events.iter_mut());
         events
     }
 

@@ -50,8 +50,8 @@ const SHARED_BYTES_MIN: usize = 16 << 10;
 const JOBS_BYTES_MIN: u64 = 2 << 20;
 /// On a busy machine, the additional threads run at a third of the speed. Fewer jobs would then be slower than one.
 const JOBS: usize = 4;
-/// A job copies this many pairs at a time, because the memory budget does not cover the copies.
-const COPIED_PAIRS_MAX: usize = 4096;
+/// A reader copies this many pairs at a time, because the memory budget does not cover the copies.
+pub(super) const COPIED_PAIRS_MAX: usize = 4096;
 
 /// Copies a small value, so that a reply does not keep the backend's buffer alive.
 pub(super) fn detach(value: Blob) -> Blob {
@@ -153,7 +153,8 @@ impl<'a> Values<'a> {
         found.iter_mut().zip(values.into_iter().flatten()).for_each(|((kv, _), value)| kv.value = value);
     }
 
-    /// Fills in the values of `found`, which may be in any order. `floor` is the compacted revision.
+    /// Fills in the values of `found`, whose keys may be in any order. `floor` is the compacted revision. Several puts of
+    /// one key can be scanned only if their revisions ascend.
     pub(super) fn fill(&self, found: &mut [(KeyValue, u32)], floor: Revision) {
         let mut wanted: Vec<usize> = Vec::new();
         for (at, (kv, sub)) in found.iter_mut().enumerate() {

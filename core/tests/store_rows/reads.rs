@@ -127,6 +127,69 @@ fn catch_up_reads_only_the_watched_values() {
 }
 
 #[test]
+fn catch_up_scans_the_values_of_neighbouring_keys() {
+    let mut member = scattered(100);
+    member.put(&379_u32.to_be_bytes(), "again");
+    let (view, rows) = (member.store.view(), Counted::new(&member.rows));
+    let (found, _) = view.history(&rows, Revision(1), view.revision(), u64::MAX, false).unwrap();
+    let values = Vec::from_iter(found.iter().map(|revision| revision.events[0].kv.value.to_vec()));
+    let expected = (0..100).map(|n| n.to_string()).chain(["again".to_owned()]);
+    assert_eq!(values, Vec::from_iter(expected.map(String::into_bytes)));
+    assert_eq!(rows.gets.get(), 0);
+}
+
+#[test]
+fn the_past_of_deleted_keys_is_listed_without_their_records() {
+    let mut member = scattered(100);
+    member.apply(Command::LeaseGrant(Lease { id: LeaseId(7), ttl: Ttl(60) }));
+    let (key, value) = (Blob::copy(&379_u32.to_be_bytes()), "leased".into());
+    let lease = Some(LeaseId(7));
+    member.apply(Command::Put(PutRequest {
+        key,
+        value,
+        lease,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    }));
+    let (range, last) = (KeyRange::From("\0".into()), member.store.view().revision());
+    let list = |member: &Member, revision| {
+        let rows = Counted::new(&member.rows);
+        let request = RangeRequest { revision: Some(revision), ..RangeRequest::new(range.clone()) };
+        (member.store.view().range(&rows, &request).unwrap().kvs, rows.gets.get())
+    };
+    let revisions = [Revision(last.0 - 1), last];
+    let expected = revisions.map(|revision| (list(&member, revision).0, 0));
+
+    member.apply(Command::DeleteRange(DeleteRangeRequest { range: range.clone(), prev_kv: false }));
+    assert_eq!(revisions.map(|revision| list(&member, revision)), expected);
+    member.store = Store::load(NodeId(1), &member.rows).unwrap();
+    assert_eq!(revisions.map(|revision| list(&member, revision)), expected);
+}
+
+#[test]
+fn the_past_of_recreated_keys_is_listed_with_their_records_in_order() {
+    struct Noted<'a>(&'a MemRows, std::cell::RefCell<Vec<Vec<u8>>>);
+    impl Rows for Noted<'_> {
+        fn get(&self, key: &[u8]) -> Option<Blob> {
+            self.1.borrow_mut().push(key.to_vec());
+            self.0.get(key)
+        }
+        fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
+            self.0.scan(from, to, visit);
+        }
+    }
+    let mut member = scattered(100);
+    let (expected, past) = (member.list(&member.rows, SortTarget::Key, None), member.store.view().revision());
+    member.apply(Command::DeleteRange(DeleteRangeRequest { range: KeyRange::From("\0".into()), prev_kv: false }));
+    expected.iter().for_each(|(key, _)| member.put(key, "again"));
+    let rows = Noted(&member.rows, Default::default());
+    assert_eq!(member.list(&rows, SortTarget::Key, Some(past)), expected);
+    let records = rows.1.into_inner();
+    assert_eq!((records.len(), records.is_sorted()), (100, true));
+}
+
+#[test]
 fn a_hash_scans_each_record_and_value_once() {
     let member = scattered(100);
     let rows = Counted::new(&member.rows);
