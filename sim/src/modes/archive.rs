@@ -213,6 +213,7 @@ impl Ending<'_> {
         self.run_idle(STEP)?;
         let mut current = None;
         self.wait("catching up", |ending| {
+            ending.add_forgotten_keys()?;
             current = ending.current_timeline()?;
             Ok(current.is_some())
         })?;

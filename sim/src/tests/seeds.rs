@@ -103,3 +103,12 @@ fn clients_send_long_keys_and_large_values() {
     let extreme = setups(10).filter(|it| Extremes::draw(it).has_large_requests && !it.policies.restricts_clients());
     run_until(extreme, 1, |totals| totals.extreme_requests > 0);
 }
+
+/// These seeds restore or roll back a cluster so that no voter has the keys of its encrypted timeline.
+#[test]
+#[ignore = "slow: simulates several runs"]
+fn a_cluster_without_keys_archives_again_once_it_has_them() {
+    for seed in [2_027_036_366, 2_027_036_593] {
+        run_without_violation(Setup::draw(seed, None));
+    }
+}

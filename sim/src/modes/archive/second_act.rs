@@ -24,6 +24,7 @@ use crate::oracles::archive::Checked;
 use crate::oracles::archive::audit::revision_in;
 use crate::plan::addresses::initial_member_id;
 use crate::plan::draw::one_of;
+use crate::plan::swarm::archive::{ArchiveSetup, KEY};
 use crate::simulation::World;
 
 pub(super) const RESTORE: Scene = ("a restore", restore);
@@ -145,9 +146,31 @@ fn roll_back(ending: &mut Ending<'_>) -> Checked {
 }
 
 impl Ending<'_> {
-    /// Starts the voters of the new cluster, once the frames of the old one have been lost.
+    /// Starts the new cluster in place of the old one.
     fn begin_second_act(&mut self, second_act: SecondAct, is_forced: bool) -> Checked {
         self.second_act = Some(second_act);
+        self.start_voters(is_forced)
+    }
+
+    /// Restarts the new cluster with keys if its leader asks for them, as an operator would. A leader may refuse to
+    /// archive only if no voter has keys, because it adopts those of any voter.
+    pub(super) fn add_forgotten_keys(&mut self) -> Checked {
+        let is_refused = self.report().is_ok_and(|it| it.timeline.is_none() && it.encrypted_neighbor.is_some());
+        if self.second_act.is_none() || !is_refused {
+            return Ok(());
+        }
+        let settings = self.archive().settings;
+        if self.voters().into_iter().any(|member| !settings.flags(member).recipients.is_empty()) {
+            return Ok(());
+        }
+        self.note("restarts all members with the forgotten keys".to_owned());
+        self.archive().settings = ArchiveSetup { key: Some(KEY), careless: None, ..settings };
+        self.kill_all();
+        self.start_voters(false)
+    }
+
+    /// Starts all voters, once the frames of their previous processes have been lost.
+    fn start_voters(&mut self, is_forced: bool) -> Checked {
         self.run_idle(5 * SECOND)?;
         self.voters().into_iter().try_for_each(|member| self.start_process(member, is_forced))
     }

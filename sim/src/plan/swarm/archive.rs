@@ -20,6 +20,9 @@ pub(super) const DURATION_MAX: Nanos = 120 * SECOND;
 /// A backlog of this size overflows only under the load of a steady run.
 pub(crate) const AMPLE_BYTES: usize = 1 << 20;
 
+/// The public key of a cluster that encrypts its archive.
+pub(crate) const KEY: &str = "key";
+
 /// The settings of each member's archiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ArchiveSetup {
@@ -68,7 +71,7 @@ impl Setup {
         let backlog_bytes = pick(rng, &[(2, AMPLE_BYTES), (1, 2 * small_bytes)]);
         config.merged_segments = pick(rng, &[(1, config.merged_segments), (2, 3)]);
         config.page_names = pick(rng, &[(1, config.page_names), (1, 4)]);
-        let (key, machine) = (pick(rng, &[(1, None), (3, Some("key"))]), rng.below(self.members as u64) as usize);
+        let (key, machine) = (pick(rng, &[(1, None), (3, Some(KEY))]), rng.below(self.members as u64) as usize);
         let careless = pick(rng, &[(2, None), (2, Some((machine, None))), (1, Some((machine, Some("other"))))]);
         ArchiveSetup { config, backlog_bytes, key, careless }
     }
