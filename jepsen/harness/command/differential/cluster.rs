@@ -89,6 +89,8 @@ impl Cluster {
         let mut flags = Vec::from_iter(options.flags.iter().map(ToString::to_string));
         if implementation == Implementation::Etcd && setup.etcd_minor()? <= 5 {
             flags.iter_mut().for_each(|flag| *flag = flag.replace("--watch-progress", "--experimental-watch-progress"));
+            // Until its backend commits, etcd 3.5 can check a login against a user that has just been deleted.
+            flags.push("--backend-batch-limit=1".to_owned());
         }
         if options.has_certificates {
             let (tls_flags, channels) = certificates::issue(cluster.dir.path(), &cluster.servers[0].member.client_url)?;
