@@ -28,7 +28,8 @@ enum Chunk {
 pub(super) async fn check(setup: &Setup) -> anyhow::Result<bool> {
     let observe = async |implementation| {
         let cluster = Cluster::start(setup, implementation, Options::default()).await?;
-        tokio::time::timeout(TIMEOUT, streams(cluster.client_address(0))).await.context("a JSON stream has stalled")?
+        let seen = tokio::time::timeout(TIMEOUT, streams(cluster.client_address(0))).await;
+        seen.with_context(|| format!("a JSON stream of {implementation:?} has stalled"))?
     };
     let (reference, ours) = tokio::try_join!(observe(Implementation::Etcd), observe(Implementation::Quorate))?;
     for (name, own, other) in [("etcd", &reference, &ours), ("Quorate", &ours, &reference)] {
@@ -75,8 +76,9 @@ async fn streams(address: &str) -> anyhow::Result<BTreeSet<(&'static str, Chunk)
 /// Sends a request, and reads the head of its response. An HTTP library would hide the boundaries of the chunks.
 async fn post(address: &str, path: &str, body: &str) -> anyhow::Result<BufReader<TcpStream>> {
     let mut socket = BufReader::new(TcpStream::connect(address).await?);
-    let request =
-        format!("POST /v3/{path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    // On a reusable connection, Go discards the unread messages of the request as soon as the response begins.
+    let headers = format!("Host: {address}\r\nConnection: close\r\nContent-Length: {}", body.len());
+    let request = format!("POST /v3/{path} HTTP/1.1\r\n{headers}\r\n\r\n{body}");
     socket.write_all(request.as_bytes()).await?;
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") && socket.read_line(&mut head).await? > 0 {}
