@@ -44,6 +44,12 @@ def accept_any_version(source: Path) -> None:
         page.write_text(re.sub(r'"quorate":"[0-9.]+"', '"quorate":"..."', page.read_text()))
 
 
+def fetch_go_modules(source: Path) -> None:
+    """Fills Go's cache with the versions that a release's examples use, because the examples run without a network."""
+    command = ["go", "list", "-deps", "go.etcd.io/etcd/client/v3"]
+    subprocess.run(command, cwd=source / "jepsen/clients/go", stdout=subprocess.DEVNULL, check=True, timeout=TIMEOUT)
+
+
 def run_shell_examples(source: Path, server: Path) -> Failures:
     for name, program in [("quorate", server), ("quoratectl", Path(os.environ["QUORATECTL_BIN"]))]:
         (source / "bin" / name).unlink(missing_ok=True)
@@ -85,6 +91,7 @@ def main() -> int:
         subprocess.run(["tar", "--extract"], input=tar, cwd=source, check=True)
         (source / "bin").mkdir()
         accept_any_version(source)
+        fetch_go_modules(source)
         for kind, server in {"current": Path(os.environ["QUORATE_BIN"]), "released": options.server}.items():
             print(f"{options.release}, with the {kind} server:", flush=True)
             for problem in problems(kind, run_shell_examples(source, server)):
