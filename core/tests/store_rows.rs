@@ -36,10 +36,14 @@ impl Member {
     }
 
     fn put(&mut self, key: &[u8], value: &str) {
+        self.put_with_lease(key, value, None);
+    }
+
+    fn put_with_lease(&mut self, key: &[u8], value: &str, lease: Option<LeaseId>) {
         let put = PutRequest {
             key: Blob::copy(key),
             value: Blob::copy(value.as_bytes()),
-            lease: None,
+            lease,
             prev_kv: false,
             ignore_value: false,
             ignore_lease: false,

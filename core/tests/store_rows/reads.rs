@@ -142,16 +142,7 @@ fn catch_up_scans_the_values_of_neighbouring_keys() {
 fn the_past_of_deleted_keys_is_listed_without_their_records() {
     let mut member = scattered(100);
     member.apply(Command::LeaseGrant(Lease { id: LeaseId(7), ttl: Ttl(60) }));
-    let (key, value) = (Blob::copy(&379_u32.to_be_bytes()), "leased".into());
-    let lease = Some(LeaseId(7));
-    member.apply(Command::Put(PutRequest {
-        key,
-        value,
-        lease,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    }));
+    member.put_with_lease(&379_u32.to_be_bytes(), "leased", Some(LeaseId(7)));
     let (range, last) = (KeyRange::From("\0".into()), member.store.view().revision());
     let list = |member: &Member, revision| {
         let rows = Counted::new(&member.rows);
