@@ -1,4 +1,4 @@
-//! Limits for users and roles: their size, and how much a batch that changes them writes.
+//! Large users and roles: their limits, their permissions, and how much a batch that changes them writes.
 
 use quorate_core::auth::{Allows, AuthCommand, Author, Permission};
 use quorate_core::command::{Command, Origin, Outcome};
@@ -6,9 +6,10 @@ use quorate_core::entry::{Entry, Payload};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{OperationResult, Proposal, Provenance};
+use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rows::MemRows;
-use quorate_core::store::Store;
 use quorate_core::store::io::Batch;
+use quorate_core::store::{Need, Store, View};
 use quorate_core::{BootId, LogIndex, NodeId, Term};
 
 struct Member {
@@ -27,7 +28,7 @@ impl Member {
         let entries = commands.into_iter().map(|command| {
             index = index.next();
             let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
-            let proposal = Proposal::new(origin, Command::Auth(command), Author::Nobody);
+            let proposal = Proposal::new(origin, Command::Auth(command), Author::Member);
             Entry { term: Term(1), index: LogIndex(index.0), payload: Payload::Command(codec::encode(&proposal)) }
         });
         let entries: Vec<_> = entries.collect();
@@ -139,4 +140,54 @@ fn entries_from_etcd_give_the_same_state_hash_although_each_member_salted_the_pa
         member.store.hash()
     };
     assert_eq!(replay("$2a$10$one"), replay("$2a$10$two"));
+}
+
+#[test]
+fn users_with_many_roles_have_only_their_own_current_permissions() {
+    // Only some of these users can be remembered.
+    const USERS: usize = 40;
+    let mut member = Member::new();
+    let add_user = |name: String| AuthCommand::UserAdd { name, password: None, no_password: true };
+    let permission =
+        |key: String| Some(Permission { allows: Allows::Read, key: key.into_bytes().into(), range_end: "".into() });
+    member.batch([add_user("root".into()), AuthCommand::UserGrantRole { name: "root".into(), role: "root".into() }]);
+    for n in 0..USERS {
+        member.batch([
+            AuthCommand::RoleAdd(format!("r{n}")),
+            AuthCommand::RoleGrantPermission { role: format!("r{n}"), permission: permission(format!("k{n}")) },
+            add_user(format!("u{n}")),
+        ]);
+    }
+    for user in 0..USERS {
+        let grant = |role| AuthCommand::UserGrantRole { name: format!("u{user}"), role: format!("r{role}") };
+        member.batch((0..USERS).filter(|role| *role != user).map(grant));
+    }
+    member.apply(AuthCommand::Enable).unwrap();
+    let denied = |view: &View, user: usize| {
+        let author = Author::User { name: format!("u{user}"), revision: view.auth().revision() };
+        let may_read = |n: &usize| {
+            view.authorize(&author, &Need::Read(&KeyRange::Key(format!("k{n}").into_bytes().into()))).is_ok()
+        };
+        Vec::from_iter((0..USERS).filter(|n| !may_read(n)))
+    };
+    (0..USERS).for_each(|user| assert_eq!(denied(&member.store.view(), user), [user]));
+    let (view, delete) =
+        (member.store.view(), DeleteRangeRequest { range: KeyRange::Key("k1".into()), prev_kv: false });
+    let reader = Author::User { name: "u0".into(), revision: view.auth().revision() };
+    for _ in 0..10 {
+        assert_eq!(view.authorize(&reader, &Need::Delete(&delete)), Err(Error::PermissionDenied));
+    }
+    // While a view exists, a change would copy the users and roles instead of changing them in place.
+    drop(view);
+
+    member.apply(AuthCommand::UserRevokeRole { name: "u0".into(), role: "r1".into() }).unwrap();
+    assert_eq!(denied(&member.store.view(), 0), [0, 1]);
+    let earlier = member.store.view();
+    let revoke = AuthCommand::RoleRevokePermission { role: "r2".into(), key: "k2".into(), range_end: "".into() };
+    member.apply(revoke).unwrap();
+    assert_eq!(denied(&member.store.view(), 0), [0, 1, 2]);
+    assert_eq!(denied(&earlier, 0), [0, 1]);
+    member.apply(AuthCommand::RoleDelete("r3".into())).unwrap();
+    member.apply(AuthCommand::RoleGrantPermission { role: "r4".into(), permission: permission("k0".into()) }).unwrap();
+    assert_eq!(denied(&member.store.view(), 0), [1, 2, 3]);
 }

@@ -2,6 +2,7 @@
 
 mod authorize;
 mod change;
+mod merged;
 mod named;
 mod permitted;
 mod spans;
@@ -18,6 +19,7 @@ use crate::Blob;
 use crate::auth::{Allows, AuthRevision, Permission, ROOT};
 use crate::blob::Source;
 use crate::format::codec::MESSAGE_BYTES_MAX;
+use merged::MergedUsers;
 use named::Named;
 use spans::Spans;
 
@@ -28,6 +30,8 @@ pub struct Auth {
     revision: AuthRevision,
     users: Named<User>,
     roles: Named<Role>,
+    /// Permissions that checks have derived from `users` and `roles`. Every command that changes those empties it.
+    merged: MergedUsers,
 }
 
 /// A user's password hash and roles.
@@ -105,7 +109,8 @@ pub(super) type RoleRow = Vec<Permission>;
 
 impl Default for Auth {
     fn default() -> Self {
-        Self { enabled: false, revision: AuthRevision(1), users: Named::default(), roles: Named::default() }
+        let (users, roles, merged) = Default::default();
+        Self { enabled: false, revision: AuthRevision(1), users, roles, merged }
     }
 }
 

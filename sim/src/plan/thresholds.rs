@@ -12,7 +12,7 @@ pub(super) fn range(knob: Knob) -> RangeInclusive<u32> {
     use Knob::*;
     match knob {
         OfferLapseRounds | ReadRounds | BatchCommands | LeasesPerProposal | WatchGroup | SharedEvents => 1..=3,
-        ChokedPeriods => 1..=2,
+        ChokedPeriods | MergedRoles => 1..=2,
         ScanValues | ScanPassedRows | ScanDeletedVersions | SortCandidates | LoadPassedRecords => 1..=4,
         ScanDeletedRevisions | InlineSteps | WatchBatchRevisions | WatchUnbatchedRevisions => 1..=16,
         ReadRequests | CachedReplies | SpaceRecoveryChecks => 2..=10,

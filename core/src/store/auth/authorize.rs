@@ -11,7 +11,11 @@ use crate::LeaseId;
 use crate::auth::{AuthCommand, AuthRevision, Author};
 use crate::command::Command;
 use crate::error::Error;
+use crate::knob::Knob;
 use crate::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
+
+/// The permissions of a user with at least this many roles are [remembered](super::merged).
+const MERGED_ROLES_MIN: usize = 16;
 
 /// The permission that a request requires. See [`View::authorize`].
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +91,8 @@ impl View {
             return Err(Error::AuthOldRevision);
         }
         let user = user.ok_or(Error::PermissionDenied)?;
-        if is_root || self.allows(&UserAccess::new(auth, user), keys) { Ok(()) } else { Err(Error::PermissionDenied) }
+        let is_allowed = is_root || self.allows(&UserAccess::new(auth, name, user), keys);
+        if is_allowed { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
     /// Checks a call on the member that has received it. Unlike [`View::authorize`], this never runs when a command is
@@ -210,10 +215,12 @@ struct UserAccess<'a> {
 }
 
 impl<'a> UserAccess<'a> {
-    fn new(auth: &'a Auth, user: &'a User) -> Self {
+    fn new(auth: &'a Auth, name: &str, user: &'a User) -> Self {
+        let has_many_roles = user.roles.len() >= Knob::MergedRoles.or(MERGED_ROLES_MIN);
+        let merged = if has_many_roles { auth.merged.entry(name) } else { None };
         Self {
-            reads: Permitted::new(auth, user, |role| &role.reads),
-            writes: Permitted::new(auth, user, |role| &role.writes),
+            reads: Permitted::new(auth, user, |role| &role.reads, merged.map(|merged| &merged.reads)),
+            writes: Permitted::new(auth, user, |role| &role.writes, merged.map(|merged| &merged.writes)),
         }
     }
 

@@ -3,6 +3,7 @@
 use alloc::string::String;
 use alloc::sync::Arc;
 
+use super::merged::MergedUsers;
 use super::{Auth, AuthRow, CONTENT_BYTES_MAX, IMPORTED_BYTES_MAX, NAME_BYTES_MAX, Role, User};
 use crate::auth::{AuthCommand, AuthRevision, Permission, ROOT, local_hash};
 use crate::command::Outcome;
@@ -221,7 +222,9 @@ impl Builder<'_> {
     }
 
     fn change(&mut self) -> &mut Auth {
-        Arc::make_mut(&mut self.store.view.auth)
+        let auth = Arc::make_mut(&mut self.store.view.auth);
+        auth.merged = MergedUsers::default();
+        auth
     }
 
     fn find_user(&self, name: &str) -> Result<User, Error> {

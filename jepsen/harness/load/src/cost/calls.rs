@@ -164,6 +164,7 @@ fn auth(keys: u32) -> Vec<Row> {
         success: (0..keys / KEYS_PER_ITEM * KEYS_PER_ITEM).step_by(1000).take(128).map(get).collect(),
         ..Default::default()
     };
+    let one = pb::RangeRequest { key: key("k", keys / KEYS_PER_ITEM / 2 * KEYS_PER_ITEM), ..Default::default() };
     let pb::RangeRequest { key, range_end, .. } = under("k");
     let delete_user = Call::new("Auth/UserDelete", pb::AuthUserDeleteRequest { name: "new".into() });
     let delete_role = Call::new("Auth/RoleDelete", pb::AuthRoleDeleteRequest { role: "new".into() });
@@ -175,6 +176,7 @@ fn auth(keys: u32) -> Vec<Row> {
         by_user(sequence("Authenticate", [fixture::authenticate("user")])),
         by_tenant(row("Range, count only, across the N / 20 roles of a user", "KV/Range", permitted)),
         by_tenant(row("Txn, N / 1000 gets by a user with N / 20 roles", "KV/Txn", gets)),
+        Row { user: Some("tenant"), ..row("Range, one key, by a user with N / 20 roles", "KV/Range", one) },
         row("AuthStatus", "Auth/AuthStatus", pb::AuthStatusRequest {}),
         sequence("UserAdd and UserDelete", [fixture::add_user("new", ""), delete_user]),
         row("UserChangePassword", "Auth/UserChangePassword", change),
