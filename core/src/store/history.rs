@@ -9,7 +9,7 @@ use core::ops::ControlFlow;
 use super::range::key_value;
 use super::revisions::Rev;
 use super::rows::{self, Record};
-use super::values::{COPIED_PAIRS_MAX, detach};
+use super::values::{Values, detach};
 use super::{Event, RevisionEvents, View};
 use crate::error::Error;
 use crate::request::KeyValue;
@@ -125,14 +125,10 @@ impl View {
 
     /// Fills in the values of `events`, which are in revision order. The values are read in key order, as for a list.
     fn fill_events<'a>(&self, rows: &dyn Rows, events: impl Iterator<Item = &'a mut Event>) {
-        let mut puts = Vec::from_iter(events.filter(|event| !event.deleted));
-        for puts in puts.chunks_mut(COPIED_PAIRS_MAX) {
-            let mut pairs = Vec::from_iter(puts.iter().map(|event| (event.kv.clone(), event.sub)));
-            self.values(rows).fill(&mut pairs, self.floor);
-            for (event, (kv, _)) in puts.iter_mut().zip(pairs) {
-                event.kv.value = detach(kv.value);
-            }
-        }
+        let puts = Vec::from_iter(events.filter(|event| !event.deleted));
+        let reader = Values { detaches_all: true, ..self.values(rows) };
+        let values = reader.of(&puts, |event| (event.kv.clone(), event.sub), self.floor);
+        puts.into_iter().zip(values).for_each(|(event, value)| event.kv.value = value);
     }
 
     /// Calls `visit` with each stored event of `revision` and the size of its value. The events have neither a value nor a

@@ -22,6 +22,8 @@ pub(super) struct Values<'a> {
     pub(super) recent: &'a [RevisionEvents],
     /// The revision in progress, and its changes so far.
     pub(super) current: (Revision, &'a [Event]),
+    /// Whether [`Values::fill`] must [detach] every value, because the caller may keep one and drop the others.
+    pub(super) detaches_all: bool,
 }
 
 /// For at least this many values, one scan is faster than point reads, unless it skips too many rows.
@@ -51,7 +53,7 @@ const JOBS_BYTES_MIN: u64 = 2 << 20;
 /// On a busy machine, the additional threads run at a third of the speed. Fewer jobs would then be slower than one.
 const JOBS: usize = 4;
 /// A reader copies this many pairs at a time, because the memory budget does not cover the copies.
-pub(super) const COPIED_PAIRS_MAX: usize = 4096;
+const COPIED_PAIRS_MAX: usize = 4096;
 
 /// Copies a small value, so that a reply does not keep the backend's buffer alive.
 pub(super) fn detach(value: Blob) -> Blob {
@@ -87,7 +89,7 @@ impl View {
 impl<'a> Values<'a> {
     /// Returns a reader for a published state, whose values are all in `rows`.
     pub(super) fn stored(rows: &'a dyn Rows, bank: Bank) -> Self {
-        Self { rows, bank, recent: &[], current: (Revision(i64::MAX), &[]) }
+        Self { rows, bank, recent: &[], current: (Revision(i64::MAX), &[]), detaches_all: false }
     }
 
     /// Returns the value of the put of `key` at (`main`, `sub`).
@@ -139,18 +141,23 @@ impl<'a> Values<'a> {
         {
             return self.fill(found, floor);
         }
-        let (parts, Self { bank, recent, current, .. }) =
+        let (parts, Self { bank, recent, current, detaches_all, .. }) =
             (Vec::from_iter(found.chunks(found.len().div_ceil(JOBS))), *self);
         let values = map_jobs(self.rows, parts.len(), |rows, job| {
-            let mut values = Vec::with_capacity(parts[job].len());
-            for pairs in parts[job].chunks(COPIED_PAIRS_MAX) {
-                let mut pairs = pairs.to_vec();
-                Values { rows, bank, recent, current }.fill(&mut pairs, floor);
-                values.extend(pairs.into_iter().map(|(kv, _)| kv.value));
-            }
-            values
+            Values { rows, bank, recent, current, detaches_all }.of(parts[job], Clone::clone, floor)
         });
         found.iter_mut().zip(values.into_iter().flatten()).for_each(|((kv, _), value)| kv.value = value);
+    }
+
+    /// Returns the value of each of `puts`. `pair` returns a put's key-value pair and sub revision.
+    pub(super) fn of<T>(&self, puts: &[T], pair: impl Fn(&T) -> (KeyValue, u32), floor: Revision) -> Vec<Blob> {
+        let mut values = Vec::with_capacity(puts.len());
+        for puts in puts.chunks(COPIED_PAIRS_MAX) {
+            let mut pairs = Vec::from_iter(puts.iter().map(&pair));
+            self.fill(&mut pairs, floor);
+            values.extend(pairs.into_iter().map(|(kv, _)| kv.value));
+        }
+        values
     }
 
     /// Fills in the values of `found`, whose keys may be in any order. `floor` is the compacted revision. Several puts of
@@ -243,7 +250,8 @@ impl<'a> Values<'a> {
             }
             // The buffers that the values share are worth keeping as long as a good part of their bytes is wanted.
             read_bytes += key.len() + value.len();
-            found[wanted[read]].0.value = if passed_bytes > read_bytes { detach(value) } else { value };
+            let is_shared = !self.detaches_all && passed_bytes <= read_bytes;
+            found[wanted[read]].0.value = if is_shared { value } else { detach(value) };
             read += 1;
             let Some((kv, sub)) = wanted.get(read).map(|at| &found[*at]) else { return ControlFlow::Break(()) };
             if row(kv, *sub, &mut next) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
