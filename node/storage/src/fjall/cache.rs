@@ -79,11 +79,14 @@ impl RowCache {
     /// Returns the value that `key`, whose hash is `hash`, has in fjall after this many `flushes`, if it is cached.
     pub(super) fn get(&self, key: &[u8], hash: u64, flushes: u64) -> Option<Blob> {
         let mut shard = self.shard(hash);
-        if let Some(entry) = shard.older.remove(&hash) {
-            shard.insert(hash, entry, self.recent_bytes_max());
+        let value = |entry: &Entry| (*entry.key == *key && entry.flushes <= flushes).then(|| entry.value.clone());
+        if let Some(entry) = shard.recent.get(&hash) {
+            return value(entry);
         }
-        let entry = shard.recent.get(&hash)?;
-        (*entry.key == *key && entry.flushes <= flushes).then(|| entry.value.clone())
+        let entry = shard.older.remove(&hash)?;
+        let found = value(&entry);
+        shard.insert(hash, entry, self.recent_bytes_max());
+        found
     }
 
     /// Caches a row that was read from fjall after this many `flushes`, unless it is large or may be outdated.
