@@ -11,6 +11,7 @@ const TYPICAL_BYTES: usize = 256;
 /// A JSON object under construction; its members keep the order in which they were added.
 #[derive(Clone, Debug, Default)]
 pub struct Object {
+    /// The text without its closing brace. It is empty before the first member.
     text: String,
 }
 
@@ -22,14 +23,21 @@ impl Object {
 
     /// Adds member `name`; `json` must be JSON.
     pub(crate) fn raw(mut self, name: &str, json: impl Display) -> Object {
+        write!(self.begin(name), "{json}").expect("a string has room");
+        self
+    }
+
+    /// Begins the member `name`, and returns the text to which its value must be appended.
+    fn begin(&mut self, name: &str) -> &mut String {
         if self.text.is_empty() {
             self.text.reserve(TYPICAL_BYTES);
+            self.text.push('{');
         } else {
             self.text.push(',');
         }
         push_string(&mut self.text, name);
-        write!(self.text, ":{json}").expect("a string has room");
-        self
+        self.text.push(':');
+        &mut self.text
     }
 
     /// Adds the member `name` unless `json` is `None`.
@@ -57,31 +65,57 @@ impl Object {
     }
 
     /// Adds bytes in base64, unless they are empty.
-    pub fn bytes(self, name: &str, data: &[u8]) -> Object {
-        self.some(name, (!data.is_empty()).then(|| bytes(data)))
+    pub fn bytes(mut self, name: &str, data: &[u8]) -> Object {
+        if !data.is_empty() {
+            push_bytes(self.begin(name), data);
+        }
+        self
     }
 
     /// Adds an array, unless it is empty. Every item must be JSON.
-    pub fn list(self, name: &str, items: impl IntoIterator<Item = impl Display>) -> Object {
-        let items = list(items);
-        self.some(name, (items != "[]").then_some(items))
+    pub fn list(mut self, name: &str, items: impl IntoIterator<Item = impl Display>) -> Object {
+        let mut items = items.into_iter().peekable();
+        if items.peek().is_some() {
+            push_list(self.begin(name), items);
+        }
+        self
     }
 
     /// The object's text.
     pub fn build(self) -> String {
-        ["{", &self.text, "}"].concat()
+        if self.text.is_empty() { "{}".to_owned() } else { self.text + "}" }
     }
 }
 
 /// A list of JSON `items`.
 pub fn list(items: impl IntoIterator<Item = impl Display>) -> String {
-    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
-    format!("[{}]", items.join(","))
+    let mut out = String::new();
+    push_list(&mut out, items);
+    out
+}
+
+fn push_list(out: &mut String, items: impl IntoIterator<Item = impl Display>) {
+    out.push('[');
+    for (position, item) in items.into_iter().enumerate() {
+        if position > 0 {
+            out.push(',');
+        }
+        write!(out, "{item}").expect("a string has room");
+    }
+    out.push(']');
 }
 
 /// `data` as a JSON string in base64.
 pub fn bytes(data: &[u8]) -> String {
-    ["\"", &STANDARD.encode(data), "\""].concat()
+    let mut out = String::new();
+    push_bytes(&mut out, data);
+    out
+}
+
+fn push_bytes(out: &mut String, data: &[u8]) {
+    out.push('"');
+    STANDARD.encode_string(data, out);
+    out.push('"');
 }
 
 /// Encodes `text` as a JSON string. As in Go, HTML's special characters are escaped.

@@ -239,7 +239,8 @@ impl Stream {
         let is_progress = response.watch_id == -1 && !response.created && !response.canceled;
         let is_own_progress = is_progress && self.progress_requests == 0;
         self.progress_requests = self.progress_requests.saturating_sub(usize::from(is_progress));
-        for number in receivers {
+        // The last receiver gets the response itself.
+        for (response, number) in std::iter::repeat_n(response, receivers.len()).zip(receivers) {
             let watch = &mut self.watches[number];
             let last = response.events.last().and_then(|e| e.kv.as_ref());
             watch.ended |= response.canceled;
@@ -249,7 +250,7 @@ impl Stream {
                 None => watch.request.start_revision.max(revision + 1),
             };
             let silent = is_own_progress || response.created && !response.canceled && response.events.is_empty();
-            if !silent && self.responses.send((number, response.clone())).await.is_err() {
+            if !silent && self.responses.send((number, response)).await.is_err() {
                 return false;
             }
         }

@@ -141,8 +141,10 @@ impl<'a> Run<'a> {
         for (position, _) in written {
             self.plan.steps[*position].state = State::Written;
         }
+        // Our own revisions change only the steps that have just been marked as written.
+        let own = BTreeSet::from_iter(written.chunk_by(|a, b| a.1 == b.1).map(|txn| txn[0].1));
         while let Some(changes) = self.replay.until(last).await? {
-            for change in &changes {
+            for change in changes.iter().filter(|change| !own.contains(&change.revision)) {
                 let Some(position) = self.plan.observe(change).filter(|_| change.after.is_none()) else { continue };
                 let Ok(at) = written.binary_search_by_key(&position, |(position, _)| *position) else { continue };
                 let (_, revision) = written[at];

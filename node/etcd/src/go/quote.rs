@@ -7,8 +7,11 @@ pub fn quote(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
     for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            push_char(c, &mut out);
+        for run in chunk.valid().split_inclusive(|c| !is_plain(c)) {
+            let mut plain = run.chars();
+            let last = plain.next_back();
+            out.push_str(plain.as_str());
+            last.into_iter().for_each(|c| push_char(c, &mut out));
         }
         for byte in chunk.invalid() {
             push_hex(*byte, &mut out);
@@ -16,6 +19,10 @@ pub fn quote(bytes: &[u8]) -> String {
     }
     out.push('"');
     out
+}
+
+fn is_plain(c: char) -> bool {
+    matches!(c, ' '..='~') && c != '"' && c != '\\'
 }
 
 fn push_char(c: char, out: &mut String) {
