@@ -236,6 +236,8 @@ def rebuild(cluster: LocalCluster) -> None:
     evidence.touch()
     for is_killed in False, True:
         wait_until_well(cluster.members)
+        # A start deletes the tables of an unfinished merge, which would make room for the snapshot.
+        wait("the member has merged its tables", lambda: shutil.disk_usage(small.data).used < 210 * MIB)
         small.stop(signal.SIGTERM)
         former = set(small.data.glob("member/kv/*"))
         for _ in range(100):
