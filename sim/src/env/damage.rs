@@ -22,6 +22,9 @@ pub(crate) struct StateDamage {
     /// The cluster may exclude the current incarnation, because its peers have seen a diverged hash. That holds even if
     /// the member has since restarted from an older state.
     pub(crate) may_be_excluded: bool,
+    /// `may_be_excluded` has a cause other than a divergence. A snapshot that repairs the state does not end it, because
+    /// the member may have reported the damage already.
+    pub(crate) has_other_cause: bool,
     /// A diverged member has sent a snapshot to this one, which has not installed another one since.
     pub(crate) was_sent_diverged_state: bool,
     /// When the member detected the divergence.
@@ -37,6 +40,11 @@ pub(crate) struct StateDamage {
 }
 
 impl StateDamage {
+    /// Records a cause of exclusion other than a divergence.
+    pub(crate) fn allow_exclusion(&mut self) {
+        (self.may_be_excluded, self.has_other_cause) = (true, true);
+    }
+
     /// The cluster may exclude the current incarnation, now or after it installs the snapshot that it was sent.
     pub(crate) fn is_unreliable(&self) -> bool {
         self.may_be_excluded || self.was_sent_diverged_state

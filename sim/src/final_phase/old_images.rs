@@ -124,7 +124,7 @@ impl OldImages {
         let machine = &mut env.machines[member];
         machine.put_back(image);
         oracles.deep_checks.observe_rollback(member);
-        machine.damage.may_be_excluded = true;
+        machine.damage.allow_exclusion();
         let quality = Quality {
             loss_ppm: 20_000,
             duplicate_ppm: 200_000,

@@ -52,7 +52,7 @@ impl Host<'_> {
         let Some(process) = &mut machine.process else { return };
         let wants_rebuild = process.replica().wants_rebuild();
         if !std::mem::replace(&mut process.space.awaits_exclusion, wants_rebuild) && wants_rebuild {
-            machine.damage.may_be_excluded = true;
+            machine.damage.allow_exclusion();
             self.env.events.push(now + MILLI, queue::NEMESIS, Event::AskIfExcluded { member, epoch: machine.epoch });
             self.env.trace.event(now, Kind::Member, member, 0, &[], || "asks for a rebuild to make room".into());
         }

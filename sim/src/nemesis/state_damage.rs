@@ -83,7 +83,8 @@ pub(crate) fn rot_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: us
     if machine.damage.has_bit_rot || process.status().recovery_state != RecoveryState::Normal {
         return false;
     }
-    (machine.damage.has_bit_rot, machine.damage.may_be_excluded) = (true, true);
+    machine.damage.has_bit_rot = true;
+    machine.damage.allow_exclusion();
     env.totals.states_with_bit_rot += 1;
     env.begin_scrubs(now, member);
     true
@@ -94,7 +95,8 @@ pub(crate) fn lose_state(env: &mut Env, oracles: &Oracles, now: Nanos, member: u
     let Some(start) = may_lose_state(env, oracles, member) else { return false };
     let machine = &mut env.machines[member];
     machine.backends.corrupt();
-    (machine.damage.lost_log_start, machine.damage.may_be_excluded) = (Some(start), true);
+    machine.damage.lost_log_start = Some(start);
+    machine.damage.allow_exclusion();
     env.totals.states_lost += 1;
     env.kill(now, member, down, CrashKind::Process);
     true

@@ -61,6 +61,7 @@ impl Divergence {
                 is_origin,
                 was_observed,
                 may_be_excluded,
+                has_other_cause,
                 was_sent_diverged_state,
                 has_bit_rot,
                 lost_log_start,
@@ -68,8 +69,9 @@ impl Divergence {
             } = std::mem::take(&mut env.machines[member].damage);
             let damage = &mut env.machines[member].damage;
             (damage.may_be_excluded, damage.was_sent_diverged_state) =
-                (may_be_excluded && (was_observed || has_bit_rot || lost_log_start.is_some()), was_sent_diverged_state);
+                (may_be_excluded && (was_observed || has_other_cause), was_sent_diverged_state);
             (damage.has_bit_rot, damage.lost_log_start) = (has_bit_rot, lost_log_start);
+            damage.has_other_cause = has_other_cause;
             env.totals.divergences -= u64::from(is_origin && !was_observed);
             return false;
         }

@@ -86,7 +86,7 @@ pub(crate) fn check_started_state(env: &mut Env, now: Nanos, member: usize, proc
         // If the log reaches back to the first entry, the member has replayed all of it, and its peers never learn of
         // the loss. Otherwise the member has a snapshot or a new incarnation.
         if damage.lost_log_start.take().is_some() && raft.log_start() == LogIndex(0) {
-            damage.may_be_excluded = false;
+            (damage.may_be_excluded, damage.has_other_cause) = (false, false);
         }
         return Ok(());
     }

@@ -50,6 +50,13 @@ fn divergence_is_skipped_in_clusters_with_an_operator() {
     }
 }
 
+/// In this seed, a member reports bit rot, installs a snapshot, and then applies a tampered put that has no effect.
+#[test]
+fn a_member_that_has_reported_bit_rot_may_be_excluded_after_a_snapshot() {
+    let violation = Queue.run(Setup::draw(2_027_060_246, None), false).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
 /// The state has hundreds of chunks, and each takes several turns of a slow applier.
 #[test]
 #[ignore = "slow: simulates a long run"]
