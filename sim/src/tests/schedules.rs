@@ -1,8 +1,8 @@
 //! Healing ends every fault that a schedule file can contain, so no single fault is reported as a violation.
 
-use crate::Scheduler::Queue;
+use crate::Scheduler::{Madsim, Queue};
 use crate::devices::time::{MILLI, SECOND};
-use crate::plan::swarm::Setup;
+use crate::plan::swarm::{Choices, Setup};
 
 fn expect_no_violation(mut setup: Setup, lines: &str) {
     setup.schedule = lines.lines().map(|line| line.parse().expect("a valid fault")).collect();
@@ -53,7 +53,7 @@ fn divergence_is_skipped_in_clusters_with_an_operator() {
 /// In this seed, a member reports bit rot, installs a snapshot, and then applies a tampered put that has no effect.
 #[test]
 fn a_member_that_has_reported_bit_rot_may_be_excluded_after_a_snapshot() {
-    let violation = Queue.run(Setup::draw(2_027_060_246, None), false).violation;
+    let violation = Madsim.run(Setup::generate(2_027_060_246, Choices::default()), false).violation;
     assert!(violation.is_none(), "{violation:?}");
 }
 
