@@ -57,6 +57,14 @@ fn a_member_that_has_reported_bit_rot_may_be_excluded_after_a_snapshot() {
     assert!(violation.is_none(), "{violation:?}");
 }
 
+/// In this seed, the audit finds a timeline that has only one base and the mark of its cluster.
+#[test]
+#[ignore = "slow: simulates a long run"]
+fn the_archive_audit_accepts_a_timeline_of_one_base() {
+    let violation = Madsim.run(Setup::generate(2_027_068_423, Choices::default()), false).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
 /// The state has hundreds of chunks, and each takes several turns of a slow applier.
 #[test]
 #[ignore = "slow: simulates a long run"]

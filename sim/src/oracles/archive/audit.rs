@@ -264,7 +264,8 @@ impl Audit<'_> {
     fn check_damage(&mut self, timeline: &Timeline) -> Checked {
         let prefix = timeline.id().to_string();
         let names = Vec::from_iter(self.objects.0.keys().filter(|it| it.starts_with(&prefix)).cloned());
-        if names.len() < 2 {
+        // The loss of its only base or segment removes the whole timeline from the listing.
+        if names.iter().filter(|it| it.contains("/base/") || it.contains("/log/")).count() < 2 {
             return Ok(());
         }
         let (name, other) = one_of(self.rng, &Vec::from_iter(names.iter().zip(names.iter().cycle().skip(1))));
