@@ -12,7 +12,7 @@ use quorate_member::archive::{self, Id, Range, ReadError, Restored, Target, Time
 use quorate_member::backend::Backend as _;
 
 use super::history::{History, KeyChange};
-use super::{Checked, list};
+use super::{Checked, contents, list};
 use crate::devices::backend::{SimBackend, SimBackends};
 use crate::devices::bucket::Objects;
 use crate::env::situations::{Situation, Situations};
@@ -264,13 +264,12 @@ impl Audit<'_> {
     fn check_damage(&mut self, timeline: &Timeline) -> Checked {
         let prefix = timeline.id().to_string();
         let names = Vec::from_iter(self.objects.0.keys().filter(|it| it.starts_with(&prefix)).cloned());
-        // The loss of its only base or segment removes the whole timeline from the listing.
-        if names.iter().filter(|it| it.contains("/base/") || it.contains("/log/")).count() < 2 {
+        if names.len() < 2 {
             return Ok(());
         }
         let (name, other) = one_of(self.rng, &Vec::from_iter(names.iter().zip(names.iter().cycle().skip(1))));
         let mut bytes = self.objects.0.remove(name).ok_or("it was listed")?.to_vec();
-        let mut ranges = list(&mut self.objects, timeline.id())?.ranges();
+        let (_, mut ranges) = contents(&mut self.objects, timeline.id())?;
         let at = usize::try_from(self.rng.below(bytes.len() as u64)).expect("it is less than a length");
         bytes[at] ^= 1 << self.rng.below(8);
         let damaged = match self.rng.below(5) {
