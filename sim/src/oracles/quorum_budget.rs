@@ -67,18 +67,26 @@ fn keeps_quorum(env: &Env, membership: &Membership, lost: Option<NodeId>, gone: 
         machine.id.filter(|id| machine.damage.is_unreliable() || (machine.has_new_disk && was_admitted(*id)))
     });
     let future_voters: BTreeSet<NodeId> = unreliable.chain(lost).filter(|id| Some(*id) != gone).collect();
+    let lacks_log = |id: NodeId| Some(id) == lost || may_have_lost_log(env, id);
     let suffices = |voters: &BTreeMap<NodeId, Incarnation>| {
         let mut ids: Vec<NodeId> = voters.keys().copied().filter(|id| Some(*id) != gone).collect();
         // These members may be about to become voters.
         ids.extend(future_voters.iter().filter(|id| !voters.contains_key(id)));
-        let without_log = || ids.iter().filter(|id| Some(**id) == lost || may_have_lost_log(env, **id));
+        let without_log = || ids.iter().filter(|id| lacks_log(**id));
         // A quorum may still count on any member that is not excluded.
         let is_excluded = |id: &NodeId| voters.get(id).is_some_and(|incarnation| is_excluded(env, *id, *incarnation));
         let waits = gone.is_some() && without_log().all(is_excluded);
         ids.len() > leaving && (waits || without_log().count() <= (ids.len() - leaving - 1) / 2)
     };
+    // A removed member votes until the leader drops it, which can be much later. At worst, only those with logs leave.
+    let will_suffice = |voters: &BTreeMap<NodeId, Incarnation>| {
+        let mut staying = voters.clone();
+        staying.retain(|id, _| !membership.is_removed(*id) || lacks_log(*id));
+        suffices(&staying)
+    };
     let sets = membership.active_configs().flat_map(|config| [&config.voters, &config.outgoing]);
     sets.filter(|voters| !voters.is_empty()).all(suffices)
+        && membership.active_configs().map(|config| &config.voters).filter(|it| !it.is_empty()).all(will_suffice)
 }
 
 fn may_have_lost_log(env: &Env, id: NodeId) -> bool {

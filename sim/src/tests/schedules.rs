@@ -65,6 +65,14 @@ fn the_archive_audit_accepts_a_timeline_of_one_base() {
     assert!(violation.is_none(), "{violation:?}");
 }
 
+/// In this seed, the removals of two voters are committed long before the configuration drops them.
+#[test]
+#[ignore = "slow: simulates a long run"]
+fn a_wipe_does_not_count_on_voters_that_are_about_to_leave() {
+    let violation = Madsim.run(Setup::generate(2_027_080_520, Choices::default()), false).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
 /// The state has hundreds of chunks, and each takes several turns of a slow applier.
 #[test]
 #[ignore = "slow: simulates a long run"]
