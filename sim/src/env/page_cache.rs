@@ -16,12 +16,12 @@ impl Machine {
         self.written_back = Some((now, self.image()));
     }
 
-    /// Returns the disks to their last write-back, if the member does not sync.
-    pub(super) fn lose_page_cache(&mut self) {
-        if let Some((at, image)) = self.written_back.take() {
-            self.put_back(image);
-            self.write_back(at);
-        }
+    /// Returns the disks to their last write-back, if the member does not sync. Returns the time of that write-back.
+    pub(super) fn lose_page_cache(&mut self) -> Option<Nanos> {
+        let (at, image) = self.written_back.take()?;
+        self.put_back(image);
+        self.write_back(at);
+        Some(at)
     }
 }
 

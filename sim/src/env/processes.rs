@@ -306,9 +306,7 @@ impl Env {
         if machine.rng.chance(1, 2) {
             machine.frames_valid_since = epoch;
         }
-        if crash == CrashKind::Power {
-            machine.lose_page_cache();
-        }
+        let written_back = if crash == CrashKind::Power { machine.lose_page_cache() } else { None };
         machine.backends.crash();
         machine.has_guest = false;
         if let Some(following) = machine.following.as_ref().filter(|_| crash == CrashKind::Power) {
@@ -333,8 +331,10 @@ impl Env {
         let offset = machine.rng.below(1_000_000_000);
         let ppm = machine.clock.ppm();
         machine.clock = Clock::new(now, offset, ppm);
-        self.trace
-            .event(now, Kind::Disk, member, lost, &[crash as u8], || format!("crash ({crash:?}), {lost} bytes lost"));
+        self.trace.event(now, Kind::Disk, member, lost, &[crash as u8], || match written_back {
+            Some(at) => format!("crash ({crash:?}), all writes of the last {} ms lost", (now - at) / MILLI),
+            None => format!("crash ({crash:?}), {lost} bytes lost"),
+        });
         self.recorder.note(now, || TimelineEvent::Died { member, text: crash.describe().into() });
         match crash {
             CrashKind::Process => self.totals.kills += 1,

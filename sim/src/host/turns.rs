@@ -77,7 +77,8 @@ impl Host<'_> {
         if log.last() > held {
             self.final_phase.idle_reads.observe_catch_up(&self.final_phase.probe, now);
         }
-        self.env.trace.event(now, Kind::Disk, member, digest, &[], || "synced".into());
+        let text = if self.env.setup.skips_fsync() { "written, but not synced" } else { "synced" };
+        self.env.trace.event(now, Kind::Disk, member, digest, &[], || text.into());
         self.env.schedule_turns(now, member);
         Ok(())
     }
