@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tonic::Code;
 
-pub(super) use self::directory::file_name;
+pub(super) use self::directory::{cluster_of, file_name};
 use self::schedule::Schedule;
 use crate::atomic_file::part_of;
 use crate::cause::tell_why_waiting;

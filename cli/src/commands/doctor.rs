@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use quorate_doctor::checkup::{Checkup, Outcome};
 
 use crate::client::{Client, Config};
+use crate::commands::backup::cluster_of;
 use crate::commands::context_update::Difference;
 use crate::commands::examine::{Records, catch_up, examine_all, reports};
 use crate::commands::setup::fetch_setups;
@@ -72,7 +73,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     let folder = context.args.string("backups");
     if !folder.is_empty() {
         progress.say("verifying the latest backup");
-        examined.backups = backup_trouble(folder.as_ref(), max_age);
+        examined.backups = backup_trouble(folder.as_ref(), &examined.clusters, max_age);
     }
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
@@ -149,8 +150,9 @@ fn move_notes(cluster: &Cluster, reports: &BTreeMap<u64, Report>, program: &str)
     [first].into_iter().chain(comparisons).collect()
 }
 
-/// Checks whether the latest backup in `folder` is missing, too old or damaged.
-fn backup_trouble(folder: &Path, max_age: Duration) -> Option<Trouble> {
+/// Checks whether the latest backup in `folder` is missing, too old or damaged. Several clusters may share a folder, so
+/// files whose names have the ID of another cluster do not count.
+fn backup_trouble(folder: &Path, clusters: &[Cluster], max_age: Duration) -> Option<Trouble> {
     let trouble = |problem: String, advice: &str| Some(Trouble { problem, advice: advice.to_owned() });
     let check_schedule = "make sure that snapshot save --every is running";
     let entries = match std::fs::read_dir(folder) {
@@ -161,9 +163,11 @@ fn backup_trouble(folder: &Path, max_age: Duration) -> Option<Trouble> {
         }
     };
     let snapshots = entries.flatten().filter(|entry| entry.path().extension().is_some_and(|it| it == "db"));
+    let is_foreign = |id: u64| !clusters.is_empty() && clusters.iter().all(|cluster| cluster.id != id);
+    let snapshots = snapshots.filter(|entry| !entry.file_name().to_str().and_then(cluster_of).is_some_and(is_foreign));
     let latest = snapshots.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path()))).max();
     let Some((taken, path)) = latest else {
-        return trouble(format!("no backup found in {}", folder.display()), check_schedule);
+        return trouble(format!("no backup of this cluster found in {}", folder.display()), check_schedule);
     };
     let name = path.file_name().unwrap_or_default().display();
     let age = taken.elapsed().unwrap_or_default();

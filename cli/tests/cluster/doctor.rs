@@ -39,6 +39,20 @@ async fn a_missing_backup_is_named_and_a_good_one_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_backups_of_another_cluster_do_not_count() {
+    let (data, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let server = Server::start(data.path()).await;
+    let path = folder.path().to_str().unwrap();
+    let doctor = || run(&server.endpoint, &["doctor", "-w", "json", "--backups", path]).1;
+    let foreign = folder.path().join("backup-20270108T120000Z-00000000000000ab.db");
+    assert_eq!(run(&server.endpoint, &["snapshot", "save", foreign.to_str().unwrap()]).0, Some(0));
+    assert!(doctor().contains("no backup of this cluster found in"), "{}", doctor());
+    assert_eq!(run(&server.endpoint, &["snapshot", "save", path, "--once"]).0, Some(0));
+    std::fs::write(&foreign, "newer, and damaged").unwrap();
+    assert!(!doctor().contains(r#""kind":"backup""#), "{}", doctor());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_newest_restorable_point_of_the_archive_is_reported() {
     let (data, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start_with(data.path(), "unix", &[format!("--archive={}", archive.path().display())]).await;

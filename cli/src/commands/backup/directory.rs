@@ -164,6 +164,13 @@ pub(crate) fn file_name(prefix: &str, time: SystemTime, cluster: u64) -> String 
     format!("{prefix}-{time}-{cluster:016x}.db")
 }
 
+/// Returns the cluster of a snapshot whose name has come from [`file_name`].
+pub(crate) fn cluster_of(name: &str) -> Option<u64> {
+    let (rest, cluster) = name.strip_suffix(".db")?.rsplit_once('-')?;
+    PrimitiveDateTime::parse(rest.rsplit_once('-')?.1, TIME).ok()?;
+    u64::from_str_radix(cluster, 16).ok().filter(|_| cluster.len() == 16)
+}
+
 /// When the file called `name` was taken, if it is a backup of `cluster`.
 fn taken(name: &str, cluster: u64) -> Option<SystemTime> {
     let time = name.strip_prefix("backup-")?.strip_suffix(&format!("-{cluster:016x}.db"))?;
