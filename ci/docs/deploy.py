@@ -26,7 +26,7 @@ PAGE_TIMEOUT = 600
 
 
 def on(machine: Machine, commands: str) -> str:
-    return shell(commands, HOME, machine.entrance())
+    return shell(f"export QUORATECTL_CONTEXT=prod; {commands}", HOME, machine.entrance())
 
 
 def boot(name: str, address: str) -> Machine:
