@@ -82,7 +82,9 @@ fn keeps_quorum(env: &Env, membership: &Membership, lost: Option<NodeId>, gone: 
     let will_suffice = |voters: &BTreeMap<NodeId, Incarnation>| {
         let mut staying = voters.clone();
         staying.retain(|id, _| !membership.is_removed(*id) || lacks_log(*id));
-        suffices(&staying)
+        // Without a lost log, the last voters may leave too, because the leader waits for their successors.
+        let has_all_logs = future_voters.is_empty() && !staying.keys().any(|id| lacks_log(*id));
+        has_all_logs || suffices(&staying)
     };
     let sets = membership.active_configs().flat_map(|config| [&config.voters, &config.outgoing]);
     sets.filter(|voters| !voters.is_empty()).all(suffices)
