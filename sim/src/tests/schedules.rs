@@ -73,6 +73,14 @@ fn a_wipe_does_not_count_on_voters_that_are_about_to_leave() {
     assert!(violation.is_none(), "{violation:?}");
 }
 
+/// In this seed, one side of a fork has its first base at the index where the other side ends.
+#[test]
+#[ignore = "slow: simulates a long run"]
+fn a_fork_without_common_entries_is_found() {
+    let violation = Madsim.run(Setup::generate(2_027_094_100, Choices::default()), false).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
 /// The state has hundreds of chunks, and each takes several turns of a slow applier.
 #[test]
 #[ignore = "slow: simulates a long run"]

@@ -261,6 +261,16 @@ impl Timeline {
         pairs
     }
 
+    /// Returns the neighboring objects whose ends cannot both be states of one history, because there an index has only one
+    /// revision, and the revision never falls. This shows a fork whose sides have no entry in common.
+    pub(super) fn reversals(&self) -> impl Iterator<Item = [Name; 2]> {
+        let states = self.names.iter().copied().filter(|name| name.is_segment() || name.is_part());
+        let pairs = states.clone().zip(states.skip(1)).map(<[Name; 2]>::from);
+        pairs.filter(|[Name { end: earlier, .. }, Name { end: later, .. }]| {
+            earlier.revision > later.revision || earlier.index == later.index && earlier.revision != later.revision
+        })
+    }
+
     /// Returns the last object of the longest history that includes `piece`.
     pub(super) fn tip_of(&self, piece: Name) -> Name {
         self.successors(piece).filter(|it| !it.is_gap() && it.end.index > piece.end.index).last().unwrap_or(piece)
@@ -319,5 +329,18 @@ mod tests {
         let older = Timeline::new(Id(0), names.into_iter().chain([base(1, 0), segment(1, 0, 1)]).collect());
         assert_eq!(ranges(&older), [(0, 9)]);
         assert_eq!(ranges(&older.without(|it| *it == segment(1, 0, 1))), [(0, 0), (4, 4), (7, 9)]);
+    }
+
+    #[test]
+    fn a_revision_that_falls_or_differs_at_one_index_is_a_reversal() {
+        let point = |index, at| Point { index: LogIndex(index), revision: Revision(at), ..Point::default() };
+        let name = |writer, kind, end| Name { timeline: Id(0), writer: Id(writer), kind, end };
+        let segment = name(1, Kind::Segment { start: point(1, 1) }, point(8, 6));
+        let reversals = |index, revision| {
+            let base = name(2, Kind::Part { number: 0, is_last: true }, point(index, revision));
+            Timeline::new(Id(0), [segment, base].into()).reversals().count()
+        };
+        assert_eq!([reversals(9, 5), reversals(8, 5), reversals(8, 7), reversals(7, 7)], [1; 4]);
+        assert_eq!([reversals(9, 6), reversals(9, 7), reversals(8, 6), reversals(7, 5)], [0; 4]);
     }
 }

@@ -435,18 +435,26 @@ impl<'a> Reader<'a> {
         self.tolerate_damage(batches.and_then(|it| decode_entries(it).map_err(|damage| Failure::at(segment, damage))))
     }
 
+    /// Returns the first entry in which two overlapping segments differ.
+    fn first_difference(&mut self, [one, other]: [Name; 2]) -> Result<Option<LogIndex>, ReadError> {
+        // A damaged segment is in `problems`. The later pairs of its writer still show a fork.
+        let entries = self.read_entries(one)?.zip(self.read_entries(other)?).unwrap_or_default();
+        let differs = |entry: &Entry| entries.1.get(&entry.index).is_some_and(|other| other != entry);
+        let index = entries.0.into_values().find(differs).map(|entry| entry.index);
+        Ok(index.or((one.end.index == other.end.index).then_some(one.end.index)))
+    }
+
     fn forks(&mut self) -> Result<Vec<Fork>, ReadError> {
         let mut forks = BTreeMap::new();
-        for pair @ [one, other] in self.listed.overlaps() {
+        let overlaps = self.listed.overlaps().into_iter().map(|pair| (pair, None));
+        let reversals = self.listed.reversals().map(|pair| (pair, Some(pair[0].end.index)));
+        for (pair @ [one, other], known) in overlaps.chain(reversals) {
             let writers = (one.writer.min(other.writer), one.writer.max(other.writer));
             if forks.contains_key(&writers) {
                 continue;
             }
-            // A damaged segment is in `problems`. The later pairs of its writer still show a fork.
-            let entries = self.read_entries(one)?.zip(self.read_entries(other)?).unwrap_or_default();
-            let differs = |entry: &Entry| entries.1.get(&entry.index).is_some_and(|other| other != entry);
-            let index = entries.0.into_values().find(differs).map(|entry| entry.index);
-            if let Some(index) = index.or((one.end.index == other.end.index).then_some(one.end.index))
+            let index = if known.is_some() { known } else { self.first_difference(pair)? };
+            if let Some(index) = index
                 && !self.listed.is_one_history(pair)
             {
                 let mut tips = pair.map(|piece| self.listed.tip_of(piece)).map(|tip| (tip.writer, tip.end));
