@@ -6,7 +6,7 @@ members="m1=127.0.0.1 m2=127.0.0.2 m3=127.0.0.3"
 # shellcheck disable=SC2086 # Each member is one argument.
 quoratectl cert create pki $members --client root --save-context prod
 quoratectl cert create pki --client app,prometheus
-quoratectl context use prod
+export QUORATECTL_CONTEXT=prod
 
 for member in $members; do
   name=${member%=*} host=${member#*=}
