@@ -81,6 +81,13 @@ fn a_fork_without_common_entries_is_found() {
     assert!(violation.is_none(), "{violation:?}");
 }
 
+/// In this seed, the only voter that has declared its key is removed, and two others declare before an archiver's next turn.
+#[test]
+fn the_key_of_a_removed_voter_binds_nobody_before_the_others_have_declared() {
+    let violation = Madsim.run(Setup::generate(2_027_105_504, Choices::default()), false).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
 /// The state has hundreds of chunks, and each takes several turns of a slow applier.
 #[test]
 #[ignore = "slow: simulates a long run"]

@@ -54,12 +54,15 @@ impl PolicyOracle {
         }
         let voters = || view.members().iter().filter(|member| !member.is_learner);
         self.had_sole_voter |= voters().count() == 1;
-        if self.had_sole_voter || !voters().any(|it| self.declared.get(&it.id).is_some_and(|index| *index <= applied)) {
+        let has_declared = |by: LogIndex| voters().any(|it| self.declared.get(&it.id).is_some_and(|at| *at <= by));
+        if self.had_sole_voter || !has_declared(applied) {
             // No other voter can object to this member's flags.
             self.encrypted.take_if(|index| *index <= applied);
             self.unopposed = self.unopposed.max(applied);
             return Owed { is_encrypted: !flags.recipients.is_empty(), recipients: None, retention: flags.retention };
         }
+        // Turns do not see every state. The voters that had declared may have left before the others declared.
+        self.encrypted.take_if(|index| *index <= applied && !has_declared(*index));
         let has_common_keys = state.policy.as_ref().is_some_and(|it| it.recipients == common.recipients);
         if settings.key.is_some() && has_common_keys && applied > self.unopposed {
             self.encrypted.get_or_insert(applied);
