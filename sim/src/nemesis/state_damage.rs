@@ -144,17 +144,19 @@ pub(crate) fn may_send_snapshot(env: &mut Env, from: usize, to: NodeId, bytes: &
 fn would_outnumber_correct_members(env: &Env, from: usize, to: NodeId) -> bool {
     let Some(process) = &env.machines[from].process else { return false };
     let (raft, voters) = (process.replica().raft(), &process.status().config.voters);
+    let is_misled = |it: &Machine| it.damage.diverged_since.is_some() || it.damage.was_sent_diverged_state;
     // A member that is so far behind that it needs a snapshot will receive the diverged state, too.
     let stays_right = |machine: &Machine| {
         let reaches = |other: &Process| other.status().last >= raft.log_start();
-        machine.damage.diverged_since.is_none()
-            && !machine.damage.was_sent_diverged_state
-            && machine.process.as_ref().is_some_and(reaches)
+        !is_misled(machine) && machine.process.as_ref().is_some_and(reaches)
     };
     let others = voters.keys().filter(|id| **id != to).filter_map(|id| env.machine_of(*id));
     let right =
         others.filter(|other| stays_right(&env.machines[*other])).count().saturating_sub(env.pending_removals(None));
-    let all = voters.len() + usize::from(!voters.contains_key(&to));
+    // Other learners that have received the diverged state may be promoted, too.
+    let has_received = |id| env.machine_of(id).is_some_and(|it| is_misled(&env.machines[it]));
+    let misled = raft.status().config.learners.keys().filter(|id| **id != to && has_received(**id)).count();
+    let all = voters.len() + misled + usize::from(!voters.contains_key(&to));
     right <= all / 2
 }
 

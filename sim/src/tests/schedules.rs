@@ -88,6 +88,14 @@ fn the_key_of_a_removed_voter_binds_nobody_before_the_others_have_declared() {
     assert!(violation.is_none(), "{violation:?}");
 }
 
+/// In this seed, the diverged leader of four voters would send its state to two learners just before their promotion.
+#[test]
+#[ignore = "slow: simulates a long run"]
+fn learners_count_towards_a_diverged_majority() {
+    let violation = Madsim.run(Setup::generate(2_027_107_473, Choices::default()), false).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
 /// The state has hundreds of chunks, and each takes several turns of a slow applier.
 #[test]
 #[ignore = "slow: simulates a long run"]
