@@ -8,7 +8,8 @@
 //! a base if the keys have changed.
 //!
 //! The leader declares first. Until every voter has declared once, the policy has the longest declared retention and
-//! the first declared keys. The first leader waits up to three election timeouts for the missing declarations.
+//! the first declared keys. The first leader waits up to three election timeouts for the missing declarations. If all
+//! voters that have declared are removed before then, the next declaration counts as the first.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
