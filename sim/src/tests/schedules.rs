@@ -17,6 +17,12 @@ fn seed(seed: u64) -> Setup {
     Setup::draw(seed, Some(10 * SECOND))
 }
 
+/// Runs a seed as a search does, with its own schedule.
+fn expect_seed_to_pass(seed: u64) {
+    let violation = Madsim.run(Setup::generate(seed, Choices::default()), false).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
 #[test]
 #[ignore = "slow: simulates a long run"]
 fn a_disk_or_applier_that_is_slow_for_longer_than_the_run_goes_on_when_it_is_healed() {
@@ -53,47 +59,41 @@ fn divergence_is_skipped_in_clusters_with_an_operator() {
 /// In this seed, a member reports bit rot, installs a snapshot, and then applies a tampered put that has no effect.
 #[test]
 fn a_member_that_has_reported_bit_rot_may_be_excluded_after_a_snapshot() {
-    let violation = Madsim.run(Setup::generate(2_027_060_246, Choices::default()), false).violation;
-    assert!(violation.is_none(), "{violation:?}");
+    expect_seed_to_pass(2_027_060_246);
 }
 
 /// In this seed, the audit finds a timeline that has only one base and the mark of its cluster.
 #[test]
 #[ignore = "slow: simulates a long run"]
 fn the_archive_audit_accepts_a_timeline_of_one_base() {
-    let violation = Madsim.run(Setup::generate(2_027_068_423, Choices::default()), false).violation;
-    assert!(violation.is_none(), "{violation:?}");
+    expect_seed_to_pass(2_027_068_423);
 }
 
 /// In this seed, the removals of two voters are committed long before the configuration drops them.
 #[test]
 #[ignore = "slow: simulates a long run"]
 fn a_wipe_does_not_count_on_voters_that_are_about_to_leave() {
-    let violation = Madsim.run(Setup::generate(2_027_080_520, Choices::default()), false).violation;
-    assert!(violation.is_none(), "{violation:?}");
+    expect_seed_to_pass(2_027_080_520);
 }
 
 /// In this seed, one side of a fork has its first base at the index where the other side ends.
 #[test]
 #[ignore = "slow: simulates a long run"]
 fn a_fork_without_common_entries_is_found() {
-    let violation = Madsim.run(Setup::generate(2_027_094_100, Choices::default()), false).violation;
-    assert!(violation.is_none(), "{violation:?}");
+    expect_seed_to_pass(2_027_094_100);
 }
 
 /// In this seed, the only voter that has declared its key is removed, and two others declare before an archiver's next turn.
 #[test]
 fn the_key_of_a_removed_voter_binds_nobody_before_the_others_have_declared() {
-    let violation = Madsim.run(Setup::generate(2_027_105_504, Choices::default()), false).violation;
-    assert!(violation.is_none(), "{violation:?}");
+    expect_seed_to_pass(2_027_105_504);
 }
 
 /// In this seed, the diverged leader of four voters would send its state to two learners just before their promotion.
 #[test]
 #[ignore = "slow: simulates a long run"]
 fn learners_count_towards_a_diverged_majority() {
-    let violation = Madsim.run(Setup::generate(2_027_107_473, Choices::default()), false).violation;
-    assert!(violation.is_none(), "{violation:?}");
+    expect_seed_to_pass(2_027_107_473);
 }
 
 /// The state has hundreds of chunks, and each takes several turns of a slow applier.
