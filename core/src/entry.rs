@@ -182,7 +182,7 @@ pub const RESTORED_LOG_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 /// The highest feature level that this build supports. Increment it when you add a command or a peer message that
 /// every member must understand, or change the meaning of one.
 /// See [`Operation::level`](crate::operation::Operation::level).
-pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(10);
+pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(11);
 
 /// The feature level of release 0.4.0, which is the oldest release that a member may run. A cluster is below this level
 /// only until all members have reported their support, or while it follows etcd.
