@@ -14,7 +14,7 @@ seeds() { echo "$((day * $1))..$(((day + 1) * $1))"; }
 # none. It selects the whole workspace, so that all jobs share one build.
 tests() {
   [ $# -gt 1 ] || set -- "$1" --tests
-  cargo test --workspace --locked --config .cargo/optimised.toml "${@:2}" -- --include-ignored --test-threads "$(nproc)" "$1" |
+  cargo test --workspace --locked --profile optimised "${@:2}" -- --include-ignored --test-threads "$(nproc)" "$1" |
     awk '{ print; fflush() } /^test result:/ { ran += $4 + $6 } END { if (!ran) print "no test ran"; exit !ran }'
 }
 

@@ -4,7 +4,7 @@
 #   QUORATE_PROGRAMS   a directory of prebuilt programs; a program that it lacks is built
 #   QUORATE_BIN, QUORATECTL_BIN, SIM_BIN, JEPSEN_BIN, QUORATE_LOAD_BIN   one prebuilt program each
 #   QUORATE_BUILD      release (the default), dev, unoptimised (the build of `cargo test`), tests (the build of the slow
-#                      tests, with .cargo/optimised.toml), or quick (tests, with a release server)
+#                      tests, with the profile `optimised`), or quick (tests, with a release server)
 #   QUORATE_CI=1       install missing Debian packages, and fail instead of skipping a test
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -163,15 +163,15 @@ program() {
 
 # build_program PROGRAM [FEATURE]: builds one of our programs, and prints its path.
 build_program() {
-  local profile=${QUORATE_BUILD:-release} settings=() targets=(--bin "$1")
+  local profile=${QUORATE_BUILD:-release} targets=(--bin "$1")
   case $profile/$1 in
     quick/quorate) profile=release ;;
     # ci/lint/one-build.py checks that these two reuse the build of the tests.
     unoptimised/*) profile=dev ;;
-    quick/* | tests/*) profile=dev settings=(--config .cargo/optimised.toml) ;;
+    quick/* | tests/*) profile=optimised ;;
   esac
   [ $# -eq 1 ] || targets=(--package "$1" --features "$2")
-  cargo build --locked --profile "$profile" "${settings[@]}" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
+  cargo build --locked --profile "$profile" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
 }
 
 # released_server COMMIT: builds the server of the last release from the Git history, as releases/quorate-COMMIT.

@@ -13,7 +13,7 @@ import sys
 PROGRAMS = "quorate", "quoratectl", "quorate-jepsen", "quorate-load", "quorate-sim"
 COMMANDS = [
     # The form of `cargo run` and ci/lib/needs.sh. The choice of programs does not affect features, so one call covers all.
-    "build --profile dev --bin " + " --bin ".join(PROGRAMS),
+    "build --bin " + " --bin ".join(PROGRAMS),
     # The selection of ci/releases/compatibility.py and the job `ignored-tests`.
     "build --workspace --test all",
 ]
@@ -42,7 +42,7 @@ def units(*command: str) -> dict[int, str]:
 
 def main() -> None:
     # These are the builds `unoptimised` and `tests` of ci/lib/needs.sh.
-    for settings in [], ["--config", ".cargo/optimised.toml"]:
+    for settings in [], ["--profile", "optimised"]:
         tests = units("test", "--workspace", *settings)
         for command in COMMANDS:
             if again := {name for key, name in units(*command.split(), *settings).items() if key not in tests}:

@@ -31,7 +31,7 @@ pub(crate) fn file(name: &str, text: &str) -> PathBuf {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+#[ignore = "slow: simulates several runs"]
 fn a_migration_replays_its_schedule_and_writes_a_report() {
     let schedule = String::from_utf8(run(&["migration", "--seed", "0", "--print-schedule"]).stdout).unwrap();
     let paths = [file("migration", &schedule), file("migration.html", ""), file("wipe", "1s wipe member=0 down=1s")];
@@ -194,7 +194,7 @@ fn a_failed_run_ends_with_the_command_that_repeats_it() {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(output.status.code(), Some(1));
     let (program, arguments) = text.lines().last().and_then(|line| line.split_once(" -- ")).expect(&text);
-    assert!(program.starts_with("again: cargo run") && program.contains("--features mutants"), "{text}");
+    assert!(program.starts_with("again: cargo sim-mutants"), "{text}");
     assert_eq!(arguments, format!("--seed {seed} --duration 10 --scheduler madsim --mutant W12"));
 }
 
@@ -261,7 +261,7 @@ fn the_kill_matrix_refuses_mutants_in_checkers() {
     );
     refused(
         &["mutants", "O01"],
-        "O01 is a bug in a checker, so no seed can detect it: run `cargo test --release -p quorate-sim",
+        "O01 is a bug in a checker, so no seed can detect it: run `cargo test --profile optimised -p quorate-sim",
     );
 }
 

@@ -26,7 +26,7 @@ fn hit<'a>(log: &'a str, name: &str) -> Vec<&'a str> {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+#[ignore = "slow: simulates several runs"]
 fn roles_name_the_members_that_have_them() {
     let text = "set members=5\nset admins=0\nset late-start=off\nset fault-classes=none\n\
                 2s transfer member=follower\n4s partition member=leader span=4s\n\
@@ -40,7 +40,7 @@ fn roles_name_the_members_that_have_them() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+#[ignore = "slow: simulates several runs"]
 fn a_skipped_fault_is_logged_and_reported() {
     let log = log("skipped", "set members=1\nset admins=0\nset duration=9s\n1s wipe member=m1\n2s kill member=learner");
     assert!(log.contains("skipped: wipe member=m1 down=1s"), "{log}");

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+    #[ignore = "slow: simulates several runs"]
     fn a_seed_whose_runs_differed_is_run_until_two_differ_again() {
         assert!(compared(&[1, 1, 1, 2]).contains("seed 1: two runs differ, 0000000000000001 and 0000000000000002"));
         assert_eq!(compared(&[1]), "seed 1: it differed once, not again in 8 runs\n");

@@ -17,15 +17,14 @@ fn program() -> String {
     if !is_run_by_cargo() {
         return quote(Path::new(&env::args_os().next().unwrap_or_else(|| "quorate-sim".into())));
     }
-    let words = [
-        Some("cargo run"),
-        (!cfg!(debug_assertions)).then_some("--release"),
-        Some("-p quorate-sim"),
-        cfg!(feature = "mutants").then_some("--features mutants"),
-        cfg!(feature = "marks").then_some("--features marks"),
-        Some("--"),
-    ];
-    Vec::from_iter(words.into_iter().flatten()).join(" ")
+    // A seed has the same trace under every profile, so the command names the one that is quickest after an edit.
+    match (cfg!(feature = "mutants"), cfg!(feature = "marks")) {
+        (false, false) => "cargo sim",
+        (true, false) => "cargo sim-mutants",
+        (false, true) => "cargo run --profile optimised -p quorate-sim --features marks --",
+        (true, true) => "cargo run --profile optimised -p quorate-sim --features mutants,marks --",
+    }
+    .to_owned()
 }
 
 /// Returns `path` as one word of a shell command.

@@ -150,7 +150,7 @@ fn run_impatiently(seed: u64) -> (Violation, bool) {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+#[ignore = "slow: simulates several runs"]
 fn a_run_continues_after_a_missed_deadline_and_a_correct_cluster_has_no_contradiction() {
     for seed in (0..120).step_by(4).chain([1, 5, 9]) {
         let (violation, is_over) = run_impatiently(seed);

@@ -6,7 +6,7 @@ use crate::modes::report::Totals;
 use crate::plan::swarm::Setup;
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+#[ignore = "slow: simulates several runs"]
 fn a_run_with_a_proxy_is_deterministic() {
     let setup = (0..).map(|seed| Setup::draw(seed, Some(10 * SECOND))).find(|setup| setup.proxy.is_some());
     let hash = || Queue.run(setup.clone().unwrap(), false).hash;
@@ -16,7 +16,7 @@ fn a_run_with_a_proxy_is_deterministic() {
 /// Runs the first seeds that have a proxy. `QUORATE_PROXY_SEEDS` is their number, and `QUORATE_PROXY_FROM` the seed at
 /// which the search for them begins. Cache hits are rare, so up to 50 more seeds run until there has been one.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+#[ignore = "slow: simulates several runs"]
 fn clients_of_a_proxy_get_what_members_would_give_them() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let setups = (number("QUORATE_PROXY_FROM", 0)..).map(|seed| Setup::draw(seed as u64, Some(20 * SECOND)));

@@ -98,7 +98,7 @@ fn the_corrupt_alarm_of_an_operator_stops_writes() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: simulates several runs")]
+#[ignore = "slow: simulates several runs"]
 fn clients_send_long_keys_and_large_values() {
     let extreme = setups(10).filter(|it| Extremes::draw(it).has_large_requests && !it.policies.restricts_clients());
     run_until(extreme, 1, |totals| totals.extreme_requests > 0);

@@ -53,7 +53,7 @@ impl Mutant {
     pub fn test_command(self) -> &'static str {
         match self.id().starts_with('J') {
             true => "cargo test -p quorate-jepsen --features mutants --test mutants",
-            false => "cargo test --release -p quorate-sim --features mutants --lib blindness",
+            false => "cargo test --profile optimised -p quorate-sim --features mutants --lib blindness",
         }
     }
 }
