@@ -84,7 +84,7 @@ impl Progress {
 
     /// Pauses before the next attempt, or returns `status` if the call has failed.
     async fn retry(&mut self, attempt: &Attempt, outcome: Outcome, status: Status) -> Result<(), Status> {
-        if outcome != Outcome::Rejected {
+        if !matches!(outcome, Outcome::Rejected | Outcome::Paused) {
             attempt.discard();
         }
         let Some(pause) = self.call.failed(outcome) else { return Err(status) };
@@ -416,6 +416,7 @@ pub(crate) fn may_pass(status: &Status) -> bool {
 pub(crate) fn is_not_executed(status: &Status) -> bool {
     // A learner keeps refusing.
     outcome(status) == Outcome::NotExecuted && status.code() != Code::FailedPrecondition
+        || outcome(status) == Outcome::Paused
         || status.message() == "etcdserver: too many requests"
 }
 

@@ -3,9 +3,9 @@
 use bincode::{Decode, Encode};
 
 use crate::Revision;
-use crate::restore::AWAITED;
+use crate::restore::{AWAITED, PAUSED};
 
-/// The reason why a request failed. All variants except the last two correspond to an etcd error.
+/// The reason why a request failed. All variants except the last three correspond to an etcd error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
 pub enum Error {
     /// The request's key is empty.
@@ -190,4 +190,7 @@ pub enum Error {
     /// The cluster was started with `--await-restore`, and has not been restored yet.
     #[error("{AWAITED}, and serves no data until `quoratectl restore` has run")]
     AwaitsRestore,
+    /// A restore has paused the cluster. The request has had no effect.
+    #[error("{PAUSED}")]
+    PausedForRestore,
 }

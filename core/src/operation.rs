@@ -41,7 +41,7 @@ impl Operation {
             Self::V2(_) => v2::LEVEL,
             Self::Archive(_) => archive::LEVEL,
             Self::Quota(_) => quota::LEVEL,
-            Self::Restore(_) => restore::LEVEL,
+            Self::Restore(command) => command.level(),
         }
     }
 

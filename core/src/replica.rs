@@ -693,12 +693,10 @@ impl Replica {
         for change in &applied.leases {
             self.lease_changed(change, out);
         }
-        if self.leads() && applied.term == self.status.term {
-            self.leases.promote(self.now);
-        }
+        self.restores.applied(self.now, applied.restores);
+        self.follow_lease_timers(applied.term);
         self.membership.entry_applied(applied.term);
         self.level.applied(applied.level);
-        self.restores.applied(self.now, applied.restores);
         let has_new_members = applied.members.is_some();
         if let Some(members) = applied.members {
             self.members_changed(members, out);

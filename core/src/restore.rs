@@ -1,23 +1,35 @@
 //! The commands and the replicated state of an online restore. `docs/internals/restore.md` explains the protocol.
 //!
-//! A client sends a backup through the log in [`Chunk`]s. The store keeps them in a *stage* beside its data, until one
-//! [`Command::Commit`] replaces the data. Every command may be repeated.
+//! A client sends a backup through the log in [`Chunk`]s. The store keeps them in a *stage* beside its data. Then
+//! [`Command::Pause`] stops the service, and one [`Command::Commit`] replaces the data. Every command may be repeated.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::time::Duration;
 
+use bincode::de::Decoder;
+use bincode::de::read::Reader as _;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
 use crate::auth::{AuthRevision, Permission};
 use crate::blob::Source;
+use crate::error::Error;
 use crate::quota::Rules;
 use crate::request::{KeyValue, Lease};
-use crate::{Blob, FeatureLevel, LogIndex, NodeId, Revision};
+use crate::{Blob, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Ttl};
 
 /// The lowest feature level at which a [`Command`] may be proposed.
 pub const LEVEL: FeatureLevel = FeatureLevel(10);
+/// The feature level from which a commit needs a pause. The logs and archives of lower levels have commits without one.
+pub const PAUSE_LEVEL: FeatureLevel = FeatureLevel(11);
+/// The leader ends a pause that its client has not renewed for this long.
+pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A pause need not outlast longer TTLs. Such leases expire data, such as Kubernetes' events, instead of holding locks.
+pub const SESSION_TTL_MAX: Ttl = Ttl(60);
 /// A chunk's sequence number must be below that of the first missing chunk plus this number.
 pub const WINDOW: u64 = 16;
 /// The usual size of an encoded [`Chunk`].
@@ -25,6 +37,8 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 
 /// The beginning of each text that reports that a cluster [awaits a restore](State::is_awaited).
 pub const AWAITED: &str = "the cluster awaits a restore";
+/// The beginning of each text that reports that a cluster [is paused](State::is_paused).
+pub const PAUSED: &str = "the cluster is paused for a restore";
 
 /// A step of a restore. `id` is a random number with which the client names one attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -46,6 +60,20 @@ pub enum Command {
     Approve { id: u64 },
     /// Makes an unused store refuse all data until a restore commits.
     Await,
+    /// Makes the cluster refuse all data until the approved stage ends. A repetition renews the pause.
+    Pause { id: u64 },
+    /// Acts as `Begin`, unless another restore is in progress.
+    Check { id: u64, size: Size },
+    /// Records that a member has watchers. No other member knows of them.
+    Watched { id: u64 },
+}
+
+impl Command {
+    /// Returns the feature level that the cluster must have before this command may be proposed.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        if matches!(self, Self::Pause { .. } | Self::Check { .. } | Self::Watched { .. }) { PAUSE_LEVEL } else { LEVEL }
+    }
 }
 
 /// The room that a backup needs.
@@ -65,6 +93,27 @@ pub struct Chunk {
     pub keys: Vec<KeyValue>,
     /// Other data.
     pub items: Vec<Item>,
+}
+
+impl Chunk {
+    /// Gives each lease [its ID in restore](restored_lease) `id`.
+    pub fn rename_leases(&mut self, id: u64) {
+        let of_items = self.items.iter_mut().filter_map(|item| match item {
+            Item::Lease(lease) => Some(&mut lease.id),
+            _ => None,
+        });
+        for lease in of_items.chain(self.keys.iter_mut().filter_map(|kv| kv.lease.as_mut())) {
+            *lease = restored_lease(id, *lease);
+        }
+    }
+}
+
+/// Returns the ID that restore `id` gives to a lease of its backup. The former owner does not know that ID, so it cannot
+/// renew the lease, and learns that its session has ended. Different leases get different IDs, and none gets 0.
+#[must_use]
+pub fn restored_lease(id: u64, lease: LeaseId) -> LeaseId {
+    let renamed = lease.0 ^ (id >> 1 | 1).cast_signed();
+    if renamed == 0 { lease } else { LeaseId(renamed) }
 }
 
 /// A part of a backup that is not a v3 key.
@@ -100,6 +149,8 @@ pub enum Status {
     Done { revision: Revision, replaced_users: bool },
     /// The restore has ended without changing the data.
     Failed(Failure),
+    /// The cluster serves no data, and accepts the commit.
+    Paused,
 }
 
 /// The reason why a restore has ended without changing the data.
@@ -124,6 +175,8 @@ pub enum Failure {
     Memory { member: NodeId, needed_bytes: u64, limit_bytes: u64 },
     #[error("the backup is invalid: {0}")]
     Invalid(String),
+    #[error("its client has not paused the cluster: use quoratectl 0.6.0 or later")]
+    NotPaused,
 }
 
 /// The cluster's knowledge about restores. A snapshot file does not contain it.
@@ -140,7 +193,35 @@ pub struct State {
     pub(crate) stage: Option<Stage>,
     /// The IDs and the results of the latest restores, oldest first.
     pub(crate) ended: Vec<(u64, Status)>,
+    /// It must stay the last field.
+    pub(crate) pause: Pause,
 }
+
+/// The pause of the restore in progress. The default takes no bytes, so that the rows and the state hashes of clusters below
+/// [`PAUSE_LEVEL`] are those of release 0.5.0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pause {
+    pub(crate) has_begun: bool,
+    /// Whether a member has reported watchers.
+    pub(crate) is_watched: bool,
+}
+
+impl Encode for Pause {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        if *self == Self::default() { Ok(()) } else { (self.has_begun, self.is_watched).encode(encoder) }
+    }
+}
+
+impl Decode<Source> for Pause {
+    fn decode<D: Decoder<Context = Source>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        if decoder.reader().peek_read(1).is_none() {
+            return Ok(Self::default());
+        }
+        Decode::decode(decoder).map(|(has_begun, is_watched)| Self { has_begun, is_watched })
+    }
+}
+
+bincode::impl_borrow_decode_with_context!(Pause, Source);
 
 /// A restore in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -173,6 +254,24 @@ impl State {
         self.is_awaited
     }
 
+    /// Returns whether the cluster serves no data until the restore in progress ends.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.pause.has_begun
+    }
+
+    /// Returns the error for calls that need data, if the cluster awaits a restore or is paused for one.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Error> {
+        if self.is_awaited { Some(Error::AwaitsRestore) } else { self.is_paused().then_some(Error::PausedForRestore) }
+    }
+
+    /// Returns the IDs and the results of the latest restores, oldest first.
+    #[must_use]
+    pub fn ended(&self) -> &[(u64, Status)] {
+        &self.ended
+    }
+
     /// Returns the revision at which the latest restore has replaced the data, if there was one.
     #[must_use]
     pub fn revision(&self) -> Option<Revision> {
@@ -195,6 +294,7 @@ impl State {
     #[must_use]
     pub fn status(&self, id: u64) -> Status {
         match self.stage.as_ref().filter(|stage| stage.id == id) {
+            Some(_) if self.is_paused() => Status::Paused,
             Some(stage) if stage.is_approved => Status::Staging { next: stage.next },
             Some(_) => Status::Checking,
             None => self.ended.iter().find(|it| it.0 == id).map_or(Status::Unknown, |(_, status)| status.clone()),
@@ -208,4 +308,14 @@ pub struct Summary {
     pub(crate) state: Arc<State>,
     /// See [`View::is_unused`](crate::store::View::is_unused).
     pub(crate) is_unused: bool,
+    /// Whether this member has watchers. The store does not know them, so its caller sets this.
+    pub has_watchers: bool,
+}
+
+impl Summary {
+    /// Returns the state of the restores.
+    #[must_use]
+    pub fn state(&self) -> &State {
+        &self.state
+    }
 }

@@ -191,13 +191,20 @@ impl State {
     /// authentication is enabled, unless `replaces_users` is set.
     ///
     /// The index and the number of ticks move beyond those of both states, so every watch fails and a late tick is void.
-    pub(crate) fn replace(&mut self, backup: Self, replaces_users: bool, writes: &mut Vec<RowWrite>) {
-        if self.is_unused() && backup.is_unused() {
+    /// The index also reaches `lowest_index`.
+    pub(crate) fn replace(
+        &mut self,
+        backup: Self,
+        lowest_index: u64,
+        replaces_users: bool,
+        writes: &mut Vec<RowWrite>,
+    ) {
+        if self.is_unused() && backup.is_unused() && lowest_index == 0 {
             return;
         }
         writes.extend(self.rows().map(|(key, _)| RowWrite { key, value: None }));
         let Self { totals, auth, statistics, .. } = core::mem::replace(self, backup);
-        self.totals.index = self.totals.index.max(totals.index) + 1;
+        self.totals.index = lowest_index.max(self.totals.index.max(totals.index) + 1);
         self.totals.ticks = self.totals.ticks.max(totals.ticks) + 1;
         (self.history, self.statistics) = (History::default(), statistics);
         self.history.cleared = self.totals.index;

@@ -1,6 +1,7 @@
 //! Tests the commands that replicas propose in an online restore, and the leases around its commit.
 
 use quorate_core::command::Command;
+use quorate_core::error::Error;
 use quorate_core::replica::io::{Input, Request, Response};
 use quorate_core::replica::space::{IndexUsage, Measurement};
 use quorate_core::request::Lease;
@@ -88,6 +89,7 @@ fn the_timer_of_a_replaced_lease_does_not_end_the_restored_one() {
     let chunk = Chunk { keys: Vec::new(), items: vec![Item::Lease(Lease { id: LEASE, ttl: Ttl(60) })] };
     send(&mut cluster, leader, restore::Command::Stage { id: ID, sequence: 0, chunk });
     cluster[leader].holds = APPLIES;
+    send(&mut cluster, follower, restore::Command::Pause { id: ID });
     let commit = restore::Command::Commit { id: ID, chunks: 1, revision: Revision(0), replaces_users: false };
     send(&mut cluster, follower, commit);
     cluster.run(4 * SECOND);
@@ -98,4 +100,23 @@ fn the_timer_of_a_replaced_lease_does_not_end_the_restored_one() {
     cluster.run(SECOND);
     assert_eq!(cluster.answer(renewal), Some(&Ok(Response::KeptAlive(Some(Ttl(60))))));
     assert!(cluster.members.values().all(|member| member.store.leases().len() == 1));
+}
+
+#[test]
+fn an_abandoned_pause_ends_after_ten_seconds_and_costs_no_lease() {
+    let mut cluster = cluster();
+    let (leader, follower, _) = cluster.three();
+    cluster.ask(leader, command(Command::LeaseGrant(Lease { id: LEASE, ttl: Ttl(3) })));
+    begin(&mut cluster);
+    // The follower does not know of the pause, so the leader must refuse its client's renewal.
+    cluster[follower].holds = APPLIES;
+    send(&mut cluster, leader, restore::Command::Pause { id: ID });
+    let renewal = cluster.ask(follower, Request::KeepAlive(LEASE));
+    cluster.run(9 * SECOND);
+    assert_eq!((status(&cluster), cluster.answer(renewal)), (Status::Paused, Some(&Err(Error::PausedForRestore))));
+    cluster.run(3 * SECOND);
+    assert_eq!(status(&cluster), Status::Failed(Failure::Expired));
+    let renewal = cluster.ask(leader, Request::KeepAlive(LEASE));
+    cluster.run(SECOND);
+    assert_eq!(cluster.answer(renewal), Some(&Ok(Response::KeptAlive(Some(Ttl(3))))));
 }

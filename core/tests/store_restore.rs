@@ -371,3 +371,31 @@ fn the_corrupt_alarm_blocks_a_commit_but_not_the_end_of_a_stage() {
         Status::Failed(Failure::Expired)
     );
 }
+
+#[test]
+fn a_pause_refuses_changes_survives_a_restart_and_ends_with_its_restore() {
+    let mut member = Member::with_keys(&["k"]);
+    member.apply(Command::RaiseFeatureLevel(restore::PAUSE_LEVEL));
+    assert_eq!(member.restore(1, &[]), Status::Failed(Failure::NotPaused));
+    let put = || Command::Put(put_request("k", "new"));
+    for (id, end) in [(2, restore::Command::End { id: 2, reason: Failure::Aborted }), (3, commit(3, 0))] {
+        member.stage(id, &[]);
+        assert_eq!(member.step(restore::Command::Pause { id }), Status::Paused);
+        member.restart();
+        assert_eq!(member.result(put()), Err(Error::PausedForRestore));
+        assert_eq!(member.step(restore::Command::Check { id: 9, size: SIZE }), Status::Unknown);
+        member.step(end);
+        assert_matches!(member.result(put()), Ok(_));
+    }
+    assert_matches!(member.store.view().restore().status(3), Status::Done { .. });
+}
+
+#[test]
+fn restored_leases_get_distinct_new_ids() {
+    let id = 0x1234_5678_9abc_def0_u64;
+    let leases = [1, 2, -1, i64::MAX, i64::MIN, (id >> 1).cast_signed()].map(LeaseId);
+    let renamed = std::collections::BTreeSet::from(leases.map(|lease| restore::restored_lease(id, lease)));
+    assert_eq!(renamed.len(), leases.len());
+    assert!(!renamed.contains(&LeaseId(0)) && !renamed.contains(&LeaseId(1)));
+    assert_ne!(restore::restored_lease(id, LeaseId((id >> 1 | 1).cast_signed())), LeaseId(0));
+}

@@ -67,6 +67,16 @@ pub struct Backup {
     pub leases: Vec<Lease>,
 }
 
+impl Backup {
+    /// Returns the backup with another ID for each lease.
+    #[must_use]
+    pub fn with_leases(&self, rename: impl Fn(LeaseId) -> LeaseId) -> Self {
+        let keys = self.keys.iter().map(|kv| KeyValue { lease: kv.lease.map(&rename), ..kv.clone() }).collect();
+        let leases = self.leases.iter().map(|lease| Lease { id: rename(lease.id), ..*lease }).collect();
+        Self { keys, leases }
+    }
+}
+
 /// The response to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {

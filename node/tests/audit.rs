@@ -264,5 +264,6 @@ async fn a_restore_is_recorded_as_a_write() {
     let revision = crate::restore::restore(&node, &crate::restore::save(&node).await).await;
     node.terminate();
     let commit = json!({"method": "CommitRestore", "restore": "1", "replaces_users": false, "revision": revision});
-    assert_ends_with(&log, &[json!({"method": "BeginRestore", "restore": "1"}), commit]);
+    let [begin, pause] = ["BeginRestore", "PauseRestore"].map(|method| json!({"method": method, "restore": "1"}));
+    assert_ends_with(&log, &[begin, pause, commit]);
 }

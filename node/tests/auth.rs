@@ -12,7 +12,8 @@ use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::quorate::archive::v1::{ArchivePolicyRequest, EndEncryptionRequest};
 use quorate_api::quorate::quota::v1::{ListQuotasRequest, RemoveQuotaRequest, SetQuotaRequest};
 use quorate_api::quorate::restore::v1::{
-    AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest, RestoreStatusRequest, StageRestoreRequest,
+    AbortRestoreRequest, BeginRestoreRequest, CheckRestoreRequest, CommitRestoreRequest, PauseRestoreRequest,
+    RestoreStatusRequest, StageRestoreRequest,
 };
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest};
 use quorate_api::quorate::usage::v1::UsageRequest;
@@ -257,6 +258,8 @@ fn table() -> Vec<Row> {
         row(FinalizeRequest { level: 1 }, ROOT),
         row(BeginRestoreRequest { id: 1, ..Default::default() }, ROOT),
         row(StageRestoreRequest { chunk: codec::encode(&Chunk::default()).0, ..Default::default() }, ROOT),
+        row(CheckRestoreRequest { id: 1, ..Default::default() }, ROOT),
+        row(PauseRestoreRequest::default(), ROOT),
         row(AbortRestoreRequest { id: 1 }, ROOT),
         row(CommitRestoreRequest::default(), ROOT),
         row(RestoreStatusRequest::default(), [OK, INVALID, OK, OK, OK, OK]),

@@ -7,12 +7,13 @@ use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::quorate::restore::v1::restore_client::RestoreClient;
 use quorate_api::quorate::restore::v1::{
-    BeginRestoreRequest, CommitRestoreRequest, Phase, RestoreResponse, RestoreStatusRequest, StageRestoreRequest,
+    BeginRestoreRequest, CommitRestoreRequest, PauseRestoreRequest, Phase, RestoreResponse, RestoreStatusRequest,
+    StageRestoreRequest,
 };
 use quorate_api::v3electionpb::CampaignRequest;
 use quorate_api::v3electionpb::election_client::ElectionClient;
 use quorate_core::format::codec;
-use quorate_core::restore::{AWAITED, Size};
+use quorate_core::restore::{AWAITED, PAUSED, Size};
 use quorate_core::store::Backup;
 use quorate_core::{LogIndex, Term};
 use quorate_etcd::snapshot::EtcdFile;
@@ -66,8 +67,22 @@ async fn stage(node: &Node, id: u64, saved: &Saved) {
     }
 }
 
-/// Commits a stage, and returns the new revision.
+async fn pause(node: &Node, id: u64) -> RestoreResponse {
+    RestoreClient::new(node.channel().await).pause_restore(PauseRestoreRequest { id }).await.unwrap().into_inner()
+}
+
+/// Opens a watch on a key that never changes.
+async fn watch(channel: tonic::transport::Channel) -> tonic::Streaming<pb::WatchResponse> {
+    let create = pb::WatchCreateRequest { key: "unchanged".into(), ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let mut watch = WatchClient::new(channel).watch(tokio_stream::iter([request])).await.unwrap().into_inner();
+    assert!(watch.message().await.unwrap().unwrap().created);
+    watch
+}
+
+/// Pauses the cluster, commits a stage, and returns the new revision.
 async fn commit(node: &Node, id: u64, saved: &Saved) -> i64 {
+    pause(node, id).await;
     let request = CommitRestoreRequest { id, chunks: saved.chunks.len() as u64, revision: 0, replaces_users: false };
     let reply = RestoreClient::new(node.channel().await).commit_restore(request).await.unwrap().into_inner();
     assert_eq!(reply.phase(), Phase::Done, "{reply:?}");
@@ -117,13 +132,8 @@ async fn a_restore_survives_kills_and_reaches_a_member_that_was_down() {
     nodes[..2].iter_mut().for_each(|node| node.wait_ready(2));
     assert_eq!(all(&nodes[0]).await.unwrap().len(), keys.len() + 1);
 
-    let create = pb::WatchCreateRequest { key: "unchanged".into(), ..Default::default() };
-    let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
-    let mut watch = WatchClient::new(nodes[1].channel().await).watch(tokio_stream::iter([request])).await.unwrap();
-    assert!(watch.get_mut().message().await.unwrap().unwrap().created);
     let revision = commit(&nodes[0], 1, &saved).await;
     assert_eq!(revision, 14);
-    assert_eq!(watch.get_mut().message().await.unwrap().unwrap().compact_revision, revision);
 
     nodes[0].kill();
     nodes[0].start();
@@ -212,5 +222,36 @@ async fn a_waiting_candidate_does_not_win_when_a_restore_removes_its_key() {
     let waiting = tokio::spawn(async move { client.campaign(request()).await });
     wait_for("it has queued", &nodes[0], async || all(&nodes[0]).await.unwrap().len() == 2).await;
     restore(&nodes[0], &saved).await;
-    assert_eq!(waiting.await.unwrap().unwrap_err().message(), "mutex: session is expired");
+    assert_eq!(waiting.await.unwrap().unwrap_err().message(), PAUSED);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pause_ends_streams_refuses_calls_and_shows_in_probes_metrics_and_logs() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = started(&folder, 3, &[]);
+    let (saved, keys) = filled(&nodes[0]).await;
+    assert!(!begin(&nodes[0], 2, saved.size).await.unwrap().has_sessions);
+    // Only this member knows of the watch.
+    let mut watch = watch(nodes[2].channel().await).await;
+    stage(&nodes[0], 1, &saved).await;
+    let reply = pause(&nodes[0], 1).await;
+    assert_eq!((reply.phase(), reply.has_sessions), (Phase::Paused, true));
+
+    let end = watch.message().await.unwrap_err();
+    assert_eq!((end.code(), end.message()), (Code::Unavailable, PAUSED));
+    let node = &nodes[2];
+    for refusal in [all(node).await.unwrap_err(), put(node, "k").await.unwrap_err()] {
+        assert_eq!((refusal.code(), refusal.message()), (Code::Unavailable, PAUSED));
+    }
+    assert!(http_get(node.client_port, "/readyz").contains(PAUSED));
+    assert!(http_get(node.client_port, "/livez").ends_with("ok\n"));
+    assert!(http_get(node.client_port, "/metrics").contains("\nquorate_restore_paused 1\n"));
+
+    commit(&nodes[0], 1, &saved).await;
+    for node in &mut nodes {
+        assert_eq!(all(node).await.unwrap(), keys, "no member refuses a call after the commit");
+        node.wait_log("a restore has paused the cluster");
+        node.wait_log("a restore has replaced all data");
+        node.wait_log("another restore has begun");
+    }
 }

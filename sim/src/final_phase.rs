@@ -220,8 +220,8 @@ impl FinalPhase {
                     && !env.is_embedded
                     && env.setup.duration < BRIEF_DURATION_MAX
                     && env.workload_requests < BRIEF_OPERATIONS_MAX;
-                // A cluster that still awaits its restore serves no probes.
-                let stragglers = nemesis.stragglers.take(env).filter(|_| !oracles.awaits_restore());
+                // A cluster that still awaits its restore, or is paused for one, serves no probes.
+                let stragglers = nemesis.stragglers.take(env).filter(|_| !oracles.may_withhold_data());
                 heal_all(env, now);
                 if let Some((stragglers, left)) = stragglers {
                     env.situations.note(Situation::Straggler);
@@ -229,7 +229,7 @@ impl FinalPhase {
                     self.probe.deadline = oracles.deadline(env, now + LOAD_TIME_MAX);
                     self.phase = Phase::MajorityHealed { step: 0 };
                     stragglers.into_iter().for_each(|(member, impairment)| impair(env, now, member, impairment));
-                } else if may_be_quiet(env) && !oracles.awaits_restore() {
+                } else if may_be_quiet(env) && !oracles.may_withhold_data() {
                     self.probe.targets = env.members();
                     self.probe.deadline = oracles.deadline(env, now);
                     self.phase = Phase::Quiet;

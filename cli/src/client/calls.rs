@@ -19,8 +19,8 @@ use quorate_api::quorate::quota::v1::{
 };
 use quorate_api::quorate::restore::v1::restore_client::RestoreClient;
 use quorate_api::quorate::restore::v1::{
-    AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest, RestoreResponse, RestoreStatusRequest,
-    StageRestoreRequest,
+    AbortRestoreRequest, BeginRestoreRequest, CheckRestoreRequest, CommitRestoreRequest, PauseRestoreRequest,
+    RestoreResponse, RestoreStatusRequest, StageRestoreRequest,
 };
 use quorate_api::quorate::traffic::v1::traffic_client::TrafficClient;
 use quorate_api::quorate::traffic::v1::{SampleRequest, SampleResponse};
@@ -175,8 +175,12 @@ calls! {
     archive_policy(ArchivePolicyRequest) -> ArchivePolicyResponse = PolicyClient;
     /// Stops encrypting the archive.
     end_encryption(EndEncryptionRequest) -> EndEncryptionResponse = PolicyClient;
-    /// Begins a restore, or keeps it from expiring.
+    /// Begins a restore, and ends any other one.
     begin_restore(BeginRestoreRequest) -> RestoreResponse = RestoreClient;
+    /// Begins a restore that only lets the members check their room, unless another one is in progress.
+    check_restore(CheckRestoreRequest) -> RestoreResponse = RestoreClient;
+    /// Pauses the cluster for a restore, or renews the pause.
+    pause_restore(PauseRestoreRequest) -> RestoreResponse = RestoreClient;
     /// Uploads one chunk of a restore.
     stage_restore(StageRestoreRequest) -> RestoreResponse = RestoreClient;
     /// Replaces the cluster's data with the uploaded chunks.

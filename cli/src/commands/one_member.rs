@@ -6,6 +6,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quorate_api::etcdserverpb::{MemberListRequest, RangeRequest, ResponseHeader, StatusRequest, StatusResponse};
+use quorate_client::grpc::outcome;
+use quorate_member::client::Outcome;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -92,6 +94,10 @@ pub(super) async fn current_header(client: &Client, limit: Duration) -> Result<R
                 web::get(config, &config.endpoints[0], "/health?exclude=NOSPACE")
                     .await
                     .map_err(|error| Status::unavailable(error.to_string()))?;
+                client.status(StatusRequest {}).await.map(|response| response.header)
+            }
+            // A member refuses for this reason only after a quorum has confirmed its state.
+            Err(status) if outcome(&status) == Outcome::Paused => {
                 client.status(StatusRequest {}).await.map(|response| response.header)
             }
             result => result.map(|response| response.header),

@@ -1,24 +1,28 @@
 //! `restore`: replaces the data of a running cluster with a backup, or with a state from the archive.
 //!
-//! The command uploads the backup while the cluster keeps serving, saves the present state, and then commits. Only the
-//! commit changes any data, so the command can be killed at any time.
+//! The command uploads the backup while the cluster keeps serving. It then pauses the cluster, saves the present state, and
+//! commits. Only the commit changes any data, so the command can be killed at any time.
 
 mod comparison;
 mod plan;
+mod revision;
 mod snapshot;
 mod source;
 mod transfer;
 mod undo_file;
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::Revision;
+use quorate_member::client::restore::{self as calls, Ending, Error, Pause};
 use tonic::{Code, Status};
 
 use self::plan::{Plan, Present};
+use self::snapshot::Snapshot;
 use self::source::Source;
-use self::transfer::{Done, Outcome, Transfer};
 use self::undo_file::UndoFile;
 use crate::client::Client;
 use crate::commands::definition::joined;
@@ -27,14 +31,23 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::json::{self, Object};
 use crate::print::{Show, Style, Text};
-use crate::progress::Progress;
 use crate::prompt::Fallback;
 use crate::signals::ended;
-use crate::{confirm, shell};
+use crate::{confirm, escape, shell};
 
 const OWN_FLAGS: &[Flag] = &[
-    Flag::bool("dry-run", "only show what the restore would change"),
+    Flag::uint(
+        "bump-revision",
+        "0",
+        "continue at least this far above the backup's revision (chosen for you if omitted)",
+    ),
+    Flag::bool("dry-run", "make all checks, and only show what the restore would change"),
     Flag::bool("no-save", "do not save the present state, so that the restore cannot be undone"),
+    Flag::duration(
+        "pause",
+        "",
+        "pause the cluster for this long (if omitted, 20s to 1m if any client holds a lease or a watch)",
+    ),
     Flag::bool("replace-users", "use the backup's users and roles even if authentication is enabled"),
     Flag::string("save-dir", ".", "directory in which to save the present state"),
     confirm::YES,
@@ -53,6 +66,7 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
     if args.bool("no-save") && args.is_given("save-dir") {
         return Err(Failure::bad_args("--no-save and --save-dir exclude each other"));
     }
+    let bump = revision::bump(args)?;
     let source = Source::of(name, args)?;
     let client = Arc::new(connect(context)?);
     let present = Present::read(&client).await?;
@@ -60,13 +74,25 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
         // This fails if the endpoints belong to several clusters.
         one_member::choose(&client).await?;
     }
-    let undo_file = match present.is_awaiting || args.bool("no-save") || args.bool("dry-run") {
+    let undo_file = match present.is_awaiting || args.bool("no-save") {
         true => None,
-        false => Some(UndoFile::prepare(args.string("save-dir").as_ref(), present.cluster)?),
+        false => Some(UndoFile::check(args.string("save-dir").as_ref(), present.cluster)?),
     };
     let snapshot = source.open(args, &client, present.is_awaiting).await?;
+    let calls = calls::Plan {
+        id: random_id(),
+        size: snapshot.size,
+        only_checks: false,
+        needs_awaiting: present.is_awaiting,
+        lowest_revision: revision::lowest(&client, &snapshot, &present, bump).await?,
+        replaces_users: args.bool("replace-users"),
+        saves: undo_file.is_some(),
+        pause: pause(args),
+        call_timeout: client.config().command_timeout.unwrap_or(CALL_TIMEOUT),
+    };
 
-    let mut plan = Plan::new(name, &snapshot, &present, args);
+    let pause = check(&client, &snapshot, calls, args.bool("dry-run")).await?;
+    let mut plan = Plan::new(name, &snapshot, &present, args, pause);
     // The comparison reads all keys, which would only delay a restore that is already confirmed.
     if !present.is_awaiting && (args.bool("dry-run") || !confirm::is_given(args)) {
         plan.comparison = Some(comparison::compare(&client, &snapshot, present.keys).await?);
@@ -82,30 +108,66 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
 
     let interrupted = ended()?;
     snapshot.leave_signals_to_the_command();
-    let mut transfer = Transfer::new(Arc::clone(&client));
-    let mut saved = None;
-    let steps = async {
-        transfer.begin(&snapshot, present.is_awaiting).await?;
-        transfer.upload(&snapshot).await?;
-        // Saving comes last, because the writes between the save and the commit are in no file.
-        if let Some(undo_file) = undo_file {
-            let _renewal = transfer.keep_alive();
-            saved = Some(undo_file.save(&client).await?);
+    let mut finished = transfer::run(&client, &snapshot, calls, undo_file, interrupted).await;
+    let (revision, replaced_users) = match finished.ending.clone() {
+        Ending::Done { revision, replaced_users } => (revision, replaced_users),
+        Ending::Unchanged(error) => return Err(finished.failure(error).and("Nothing was changed.")),
+        Ending::Unknown(error) => {
+            return Err(Failure::unknown_outcome(finished.failure(error).message.unwrap_or_default()).and(
+                "The cluster has either its previous data or the backup's. When it responds again, repeat the command.",
+            ));
         }
-        transfer.commit(&snapshot, args.bool("replace-users")).await
+        Ending::Checked { .. } => unreachable!("the plan is not only a check"),
     };
-    let result = tokio::select! {
-        result = steps => result,
-        _ = interrupted => Err(Failure::interrupted("interrupted")),
-    };
-    let done = match result {
-        Ok(done) => done,
-        Err(failure) => settle(&transfer, failure).await?,
-    };
-    // The v2 API has its own users, which a restore replaces unless they are in use.
-    let may_have_changed_users = done.replaced_users || snapshot.has_v2_auth;
-    let report = Report { program: context.invocation(), keys: snapshot.keys, done, saved, may_have_changed_users };
-    context.printer.show(&report)
+    if !present.is_awaiting && !pause.is_zero() {
+        eprintln!(
+            "Restart the programs that cache keys without a lock or a watch, because they cannot notice a restore."
+        );
+    }
+    context.printer.show(&Report {
+        program: context.invocation(),
+        keys: snapshot.keys,
+        revision,
+        replaced_users,
+        saved: finished.saved,
+        // The v2 API has its own users, which a restore replaces unless they are in use.
+        may_have_changed_users: replaced_users || snapshot.has_v2_auth,
+    })
+}
+
+fn random_id() -> u64 {
+    RandomState::new().hash_one(0).max(1)
+}
+
+fn pause(args: &Args) -> Pause {
+    let given = args.is_given("pause").then(|| args.duration("pause"));
+    given.map_or(Pause::DEFAULT, Pause::fixed)
+}
+
+/// Has the cluster make the checks of the restore `plan`, and returns the length of its pause.
+async fn check(client: &Arc<Client>, snapshot: &Snapshot, plan: calls::Plan, is_dry_run: bool) -> Result<Duration> {
+    let check = calls::Plan { id: random_id(), only_checks: true, ..plan };
+    let mut finished = transfer::run(client, snapshot, check, None, std::future::pending::<()>()).await;
+    match finished.ending.clone() {
+        Ending::Checked { pause, chunk_bytes_max } => match &snapshot.largest {
+            Some((key, bytes)) if *bytes as u64 > chunk_bytes_max => Err(Failure::error(format!(
+                "the backup's key {} needs a request of {bytes} bytes, which the members refuse. Start them with \
+                 --max-request-bytes {bytes}",
+                escape::name(key)
+            ))),
+            _ => Ok(pause),
+        },
+        // The restore itself makes the members' checks too.
+        Ending::Unchanged(Error::Busy) if !is_dry_run => {
+            eprintln!("Another restore is in progress, or its command has died. This one ends it.");
+            Ok(plan.pause.with_sessions)
+        }
+        Ending::Unchanged(error @ Error::Busy) => {
+            Err(Failure::error(error).and("If its command has died, the cluster ends it after about a minute."))
+        }
+        Ending::Unchanged(error) | Ending::Unknown(error) => Err(finished.failure(error).and("Nothing was changed.")),
+        Ending::Done { .. } => unreachable!("a check commits nothing"),
+    }
 }
 
 /// Keeps the password prompt from reading a backup on stdin.
@@ -125,24 +187,12 @@ fn connect(context: &Context) -> Result<Client> {
     Ok(authenticated(config)?.silent())
 }
 
-/// Ends a restore after `failure`, and adds its outcome to the failure. Succeeds if it was committed after all.
-async fn settle(transfer: &Transfer, failure: Failure) -> Result<Done> {
-    let _progress = Progress::endless("ending the restore");
-    match transfer.end().await {
-        Outcome::Done(done) => Ok(done),
-        Outcome::Unchanged => Err(failure.and("Nothing was changed.")),
-        Outcome::Unknown => Err(Failure::unknown_outcome(failure.message.unwrap_or_default()).and(
-            "The cluster has either its previous data or the backup's. When it responds again, repeat the command.",
-        )),
-    }
-}
-
 /// Explains why the cluster has refused a call of the restore.
 fn refusal(status: Status) -> Failure {
     match status.code() {
         Code::Unimplemented => Failure::error(
-            "the cluster runs etcd or Quorate 0.4.0 or earlier, which cannot restore while it runs. Upgrade it, or start \
-             empty members with --await-restore",
+            "the cluster runs etcd or Quorate 0.5.0 or earlier, which this command cannot restore. Upgrade it, or start \
+             empty members of this version with --await-restore",
         ),
         Code::PermissionDenied => Failure::from(status).and("A restore needs a user with the role root."),
         Code::DataLoss => Failure::from(status).and(
@@ -165,7 +215,8 @@ fn count_keys(count: u64) -> String {
 struct Report {
     program: String,
     keys: u64,
-    done: Done,
+    revision: Revision,
+    replaced_users: bool,
     /// The file with the previous state.
     saved: Option<PathBuf>,
     may_have_changed_users: bool,
@@ -173,7 +224,7 @@ struct Report {
 
 impl Show for Report {
     fn simple(&self, _style: Style, out: &mut Text) {
-        out.line(format!("Restored {}. The cluster is at revision {}.", count_keys(self.keys), self.done.revision));
+        out.line(format!("Restored {}. The cluster is at revision {}.", count_keys(self.keys), self.revision));
         if let Some(saved) = &self.saved {
             let (file, users) =
                 (saved.to_string_lossy(), if self.may_have_changed_users { " --replace-users" } else { "" });
@@ -182,8 +233,8 @@ impl Show for Report {
     }
 
     fn json(&self, _style: Style) -> Option<String> {
-        let object = Object::new().raw("keys", self.keys).raw("revision", self.done.revision);
+        let object = Object::new().raw("keys", self.keys).raw("revision", self.revision);
         let saved = self.saved.as_ref().map(|path| json::string(&path.to_string_lossy()));
-        Some(object.raw("replaced_users", self.done.replaced_users).some("saved", saved).build())
+        Some(object.raw("replaced_users", self.replaced_users).some("saved", saved).build())
     }
 }

@@ -74,7 +74,7 @@ async fn a_restore_shows_the_loss_asks_and_can_be_undone() {
     let refusal = home.run("restore backup.db", 1);
     assert!(refusal.contains(loss) && refusal.contains("To confirm, add --yes"), "{refusal}");
     let answer = |answer| {
-        let mut terminal = OnTerminal::start(home.command("restore backup.db"));
+        let mut terminal = OnTerminal::start(home.command("restore backup.db --pause 10ms"));
         terminal.wait_for("Continue? [y/N] ");
         terminal.type_in(answer);
         terminal.finish()
@@ -84,6 +84,7 @@ async fn a_restore_shows_the_loss_asks_and_can_be_undone() {
     let log = fs::File::create(home.path().join("watch.log")).unwrap();
     let mut watch = home.command("watch same --rev 1").stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
     wait_for(&home.path().join("watch.log"), "PUT");
+    home.check("restore backup.db --dry-run", 0, "The cluster will serve no data for at least 20s");
     let (code, output) = answer("y\n");
     assert_eq!((code, home.data("").as_str()), (0, "changed old deleted old same v"), "{output}");
     home.check("quota list", 0, "t/");
@@ -103,12 +104,57 @@ async fn a_repeated_restore_keeps_the_state_from_before_the_first() {
     assert_eq!(home.path().join(&saved).metadata().unwrap().permissions().mode() & 0o777, 0o600);
     home.check("restore backup.db --yes", 0, &format!("before an earlier restore is in ./{saved}"));
     let report: Value = serde_json::from_str(&home.stdout("restore backup.db --yes --no-save -w json")).unwrap();
-    assert!(report["keys"] == 1 && report["revision"].as_i64() > Some(1_000_000_000) && report["saved"].is_null());
+    assert!(report["keys"] == 1 && report["revision"] == 9 && report["saved"].is_null());
     assert_eq!((home.undo_files().len(), home.data("").as_str()), (2, "k old"));
     // The backups of the restored cluster must not push out the one that has the discarded write.
     home.check("snapshot save backups --once --keep 1", 0, "That backup is kept");
     home.undo(&first, "");
     assert_eq!(home.data(""), "k new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_revision_comes_from_the_clock_only_if_the_backup_is_of_a_lost_cluster() {
+    let ((lost, _lost), (home, _server)) = tokio::join!(start(&[]), start(&[]));
+    lost.run_all(&format!("put k lost; snapshot save {}/lost.db", home.path().display()));
+    home.run_all("put k own; snapshot save own.db; put k later");
+    let revision = |line: &str| {
+        let report: Value = serde_json::from_str(&home.stdout(&format!("restore {line} --yes -w json"))).unwrap();
+        report["revision"].as_i64().unwrap()
+    };
+    // The cluster has passed the revision of this backup, but with another history.
+    assert!(revision("lost.db") > 1 << 40);
+    lost.run_all("snapshot save own.db; put k later; compaction 3");
+    lost.check("restore own.db --yes", 0, "at revision 5.");
+    lost.check("restore own.db --yes --bump-revision 1000", 0, "at revision 1002.");
+    lost.check("restore own.db --yes --bump-revision 0", 0, "at revision 1004.");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_lease_keeps_its_key_but_not_its_owner() {
+    let (home, _server) = start(&[]).await;
+    let granted = home.stdout("lease grant 600");
+    let lease = granted.split(' ').nth(1).unwrap();
+    home.run_all(&format!("put lock held --lease {lease}; snapshot save backup.db"));
+    home.check("restore backup.db --dry-run -w json", 0, r#""pause_seconds":20"#);
+    home.check("restore backup.db --yes --pause 100ms", 0, "Pausing the cluster for 100ms.");
+    let leases = home.stdout("lease list");
+    assert!(leases.starts_with("found 1 leases") && !leases.contains(lease), "{leases}");
+    assert_eq!(home.data(""), "lock held");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_the_members_refuse_is_named_with_a_remedy_that_works() {
+    let ((large, _large), (home, server)) = tokio::join!(start(&[]), start(&["--max-request-bytes=1000"]));
+    fs::write(large.path().join("value"), "v".repeat(1_000_000)).unwrap();
+    let value = fs::File::open(large.path().join("value")).unwrap();
+    assert!(large.command("put big").stdin(value).output().unwrap().status.success());
+    large.run("snapshot save backup.db", 0);
+    let backup = large.path().join("backup.db");
+    let refusal = home.run(&format!("restore {} --dry-run", backup.display()), 1);
+    let (_, flag) = refusal.split_once("Start them with ").filter(|_| refusal.contains("key big")).expect(&refusal);
+    drop(server);
+    let (home, _server) = start(&[&flag.trim().replace(' ', "=")]).await;
+    home.check(&format!("restore {} --yes", backup.display()), 0, "Restored 1 key");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,6 +199,7 @@ async fn a_refused_restore_changes_nothing() {
         (&both, 1, "belong to 2 clusters"),
     ] {
         home.check(&format!("restore {line} --yes"), code, text);
+        home.check(&format!("restore {line} --dry-run"), code, text);
     }
     assert_eq!((home.data("").as_str(), home.undo_files().len()), ("k new", 0));
 }
@@ -264,7 +311,9 @@ async fn a_snapshot_of_etcd_is_restored_with_its_leases_and_users() {
 
     home.run("restore etcd.db --yes", 0);
     let keys = |home: &Home| serde_json::from_str::<Value>(&home.run("get  --prefix -w json --user root:first", 0));
-    assert_eq!(keys(&home).unwrap()["kvs"], keys(&source).unwrap()["kvs"]);
+    let [mut restored, mut original] = [&home, &source].map(|home| keys(home).unwrap()["kvs"].take());
+    assert_ne!(restored[1]["lease"].take(), original[1]["lease"].take());
+    assert_eq!(restored, original);
     assert_eq!(home.data(" --user root:first"), "a 2 leased 1");
     home.check("lease list --user root:first", 0, "found 1 leases");
     home.check("get a --user ann:pw", 1, "permission denied");

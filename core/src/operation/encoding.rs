@@ -33,6 +33,8 @@ const RESTORE: u8 = 17;
 /// The tags of [`restore::Command::Commit`] and of the variant after it, which follow [`RESTORE`].
 const RESTORE_COMMIT: u8 = 2;
 const RESTORE_END: u8 = 3;
+/// The tag of [`restore::Command::Pause`].
+const RESTORE_PAUSE: u8 = 7;
 
 impl Encode for Operation {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
@@ -82,7 +84,7 @@ impl Entry {
     /// Returns whether the entry is the commit of a restore. It reads only the first bytes.
     #[must_use]
     pub fn commits_restore(&self) -> bool {
-        matches!(&self.payload, Payload::Command(bytes) if commits_restore(bytes))
+        matches!(&self.payload, Payload::Command(bytes) if restore_tag(bytes) == Some(RESTORE_COMMIT))
     }
 
     /// Returns the entry without the secret of a login token. The secret affects neither the rows nor the state hash.
@@ -105,9 +107,10 @@ pub(crate) fn is_about_leases(proposal: &[u8]) -> bool {
     matches!(codec::decode_prefix::<(Provenance, u8)>(proposal), Some((_, LEASE_GRANT..=LEASE_CHECKPOINT)))
 }
 
-/// Returns whether an encoded proposal is the commit of a restore. It reads only the first bytes.
-pub(crate) fn commits_restore(proposal: &[u8]) -> bool {
-    restore_tag(proposal) == Some(RESTORE_COMMIT)
+/// Returns whether an encoded proposal is the pause or the commit of a restore, which affect every lease. It reads only the
+/// first bytes.
+pub(crate) fn affects_all_leases(proposal: &[u8]) -> bool {
+    matches!(restore_tag(proposal), Some(RESTORE_PAUSE | RESTORE_COMMIT))
 }
 
 fn restore_tag(proposal: &[u8]) -> Option<u8> {
@@ -116,14 +119,14 @@ fn restore_tag(proposal: &[u8]) -> Option<u8> {
 }
 
 /// Returns whether a member may look for `entry` in its log before it has applied it. That holds for configurations,
-/// for commands about leases or members, for the commit of a restore, and for v2 commands that went through etcd.
+/// for commands about leases or members, for the pause and the commit of a restore, and for v2 commands that went through etcd.
 pub(crate) fn is_inspected_before_apply(entry: &Entry) -> bool {
     let Payload::Command(bytes) = &entry.payload else { return matches!(entry.payload, Payload::Config(_)) };
     match codec::decode_prefix::<(Provenance, u8)>(bytes) {
         Some((provenance, PUT)) if provenance.is_in_etcd() => {
             codec::decode::<Proposal>(bytes.0.clone()).is_ok_and(|it| matches!(it.operation, Operation::V2(_)))
         }
-        Some((_, RESTORE)) => commits_restore(bytes),
+        Some((_, RESTORE)) => affects_all_leases(bytes),
         prefix => matches!(prefix, Some((_, LEASE_GRANT..=PUBLISH | MEMBERS))),
     }
 }

@@ -110,12 +110,13 @@ impl Replica {
         out: &mut Vec<Output>,
     ) {
         let is_diverged = self.is_diverged();
+        let is_paused = self.is_paused_for_restore();
         let Some(leading) = &mut self.leading else {
             return self.decline(requester, LeaderRequest::KeepAlive(id), out);
         };
         // The timers say nothing about the leases if the state is lost or diverged, or if a snapshot is about to
-        // replace it.
-        let needed = if is_diverged || self.applied < self.raft.log_start() {
+        // replace it. Any unapplied entry may end a pause.
+        let needed = if is_diverged || is_paused || self.applied < self.raft.log_start() {
             read_index
         } else {
             leading.lease_log.update(&self.raft, self.applied);
@@ -149,6 +150,10 @@ impl Replica {
     fn renew(&mut self, requester: Requester, id: LeaseId, out: &mut Vec<Output>) {
         if matches!(requester, Requester::Client(client) if !self.waiting.contains(client)) {
             return;
+        }
+        if self.is_paused_for_restore() {
+            self.release_lease(requester);
+            return self.reply(requester, LeaderReply::Paused, out);
         }
         let Some(leading) = &mut self.leading else { return };
         let (expiry, keep_alives) = (&mut self.leases.expiry, &mut leading.keep_alives);
@@ -222,6 +227,13 @@ impl Replica {
     pub(super) fn expiry_refused(&mut self, id: LeaseId) {
         for requester in self.keep_alives().and_then(|it| it.revoking.remove(&id)).unwrap_or_default() {
             self.confirm_leader_request(requester, LeaderRequest::KeepAlive(id));
+        }
+    }
+
+    /// Processes all keep-alives for expired leases again, because no lease is revoked during a pause.
+    pub(super) fn retry_revoking_keep_alives(&mut self) {
+        while let Some(id) = self.keep_alives().and_then(|it| it.revoking.keys().next().copied()) {
+            self.expiry_refused(id);
         }
     }
 

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 
 use super::io::{Output, Response};
 use super::{LeaderReply, LeaderRequest, PeerMessage, Replica};
+use crate::error::Error;
 use crate::{BootId, Instant, LogIndex, NodeId, RequestId};
 
 /// The pause between the retries of a request doubles after this many of them.
@@ -155,6 +156,7 @@ impl Replica {
                 self.respond(id, Ok(Response::TimeToLive(left)), out);
             }
             (Requester::Client(id), LeaderReply::Members(report)) => self.members_reported(id, report),
+            (Requester::Client(id), LeaderReply::Paused) => self.respond(id, Err(Error::PausedForRestore), out),
         }
     }
 
@@ -196,7 +198,9 @@ impl Replica {
                 self.leader_requests.unapplied.entry(index).or_default().push_back((id, Response::TimeToLive(left)));
                 self.respond_applied(out);
             }
-            LeaderReply::KeptAlive(_) | LeaderReply::Members(_) => self.reply(Requester::Client(id), reply, out),
+            LeaderReply::KeptAlive(_) | LeaderReply::Members(_) | LeaderReply::Paused => {
+                self.reply(Requester::Client(id), reply, out)
+            }
         }
     }
 

@@ -10,9 +10,9 @@ use super::lease_log::{Intent, intents};
 use super::{Config, LeaderReply, Replica};
 use crate::command::Command;
 use crate::knob::Knob;
-use crate::operation::encoding::commits_restore;
+use crate::operation::encoding::affects_all_leases;
 use crate::store::{LeaseChange, LeaseRecord};
-use crate::{Instant, LeaseId};
+use crate::{Instant, LeaseId, Term};
 
 /// The maximum number of leases in one expiry or checkpoint proposal.
 pub(super) const LEASES_PER_PROPOSAL: usize = 1000;
@@ -38,10 +38,6 @@ impl Leases {
 
     pub(super) fn restore(&mut self, leases: &[LeaseRecord]) {
         self.expiry.restore(leases.iter().cloned());
-    }
-
-    pub(super) fn promote(&mut self, now: Instant) {
-        self.expiry.promote(now);
     }
 
     pub(super) fn is_leading(&self) -> bool {
@@ -80,6 +76,17 @@ impl Replica {
             LeaseChange::Granted(lease) => self.expiry_refused(lease.id),
             LeaseChange::ExpiryRefused(id) => self.expiry_refused(*id),
             LeaseChange::Revoked(id) => self.lease_revoked(*id, out),
+        }
+    }
+
+    /// Starts the leader's timers after it has applied an entry of `term`. They stand still while a restore pauses the
+    /// cluster, because no client can renew its lease then.
+    pub(super) fn follow_lease_timers(&mut self, term: Term) {
+        if self.is_paused_for_restore() {
+            self.leases.expiry.suspend();
+            self.retry_revoking_keep_alives();
+        } else if self.leads() && term == self.status.term {
+            self.leases.expiry.promote(self.now);
         }
     }
 
@@ -122,7 +129,8 @@ impl Replica {
         }
         let Some(leading) = &mut self.leading else { return BTreeSet::new() };
         leading.lease_log.update(&self.raft, self.applied);
-        if leading.lease_log.has_restore() || self.proposals.held_commands().any(|command| commits_restore(command)) {
+        if leading.lease_log.has_restore() || self.proposals.held_commands().any(|command| affects_all_leases(command))
+        {
             return ids.iter().copied().collect();
         }
         let queued = self.proposals.held_commands().flat_map(intents);

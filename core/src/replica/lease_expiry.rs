@@ -188,6 +188,14 @@ impl LeaseExpiry {
         self.renewed_early.clear();
     }
 
+    /// Stops the timers, if they run. [`promote`](Self::promote) then gives every lease its full TTL.
+    pub(crate) fn suspend(&mut self) {
+        if self.is_leading {
+            self.demote();
+            self.renewed_early.extend(self.leases.keys());
+        }
+    }
+
     /// Returns whether the timers are running.
     #[must_use]
     pub fn is_leading(&self) -> bool {

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use crate::command::Command;
 use crate::entry::Payload;
 use crate::format::codec;
-use crate::operation::encoding::is_about_leases;
+use crate::operation::encoding::{affects_all_leases, is_about_leases};
 use crate::operation::{Operation, Proposal};
 use crate::raft::Raft;
 use crate::{Blob, LeaseId, LogIndex};
@@ -33,7 +33,7 @@ pub(super) struct LeaseLog {
     intents: BTreeMap<(LeaseId, LogIndex), Intent>,
     /// The keys of `intents`, in log order.
     by_index: BTreeSet<(LogIndex, LeaseId)>,
-    /// The commits of restores, each of which may replace every lease.
+    /// The pauses and the commits of restores, each of which may affect every lease.
     restores: BTreeSet<LogIndex>,
     /// The index up to which the log has been searched.
     searched: LogIndex,
@@ -52,8 +52,8 @@ impl LeaseLog {
         self.searched = self.searched.max(applied).max(raft.log_start());
         for entry in raft.entries_after(self.searched) {
             self.searched = entry.index;
-            self.restores.extend(entry.commits_restore().then_some(entry.index));
             let Payload::Command(command) = &entry.payload else { continue };
+            self.restores.extend(affects_all_leases(command).then_some(entry.index));
             for (id, intent) in intents(command) {
                 self.intents.insert((id, entry.index), intent);
                 self.by_index.insert((entry.index, id));
@@ -90,7 +90,7 @@ impl LeaseLog {
         self.of(id).rfind(|(_, intent)| matches!(intent, Intent::SetCheckpoint | Intent::ClearCheckpoint))
     }
 
-    /// Returns whether an entry may replace all leases.
+    /// Returns whether an entry may pause or replace all leases.
     pub(super) fn has_restore(&self) -> bool {
         !self.restores.is_empty()
     }

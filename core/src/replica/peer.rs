@@ -194,6 +194,8 @@ pub enum LeaderReply {
     },
     /// The reply to [`LeaderRequest::Members`].
     Members(MembersReport),
+    /// The lease was not renewed, because a restore has paused the cluster.
+    Paused,
 }
 
 /// The leader's view of the members' health, which is not part of the replicated state.

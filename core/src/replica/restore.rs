@@ -7,7 +7,7 @@ use super::Replica;
 use crate::Instant;
 use crate::entry::BASELINE;
 use crate::knob::Knob;
-use crate::restore::{Command, Failure, LEVEL, Stage, Summary};
+use crate::restore::{Command, Failure, LEVEL, PAUSE_LEVEL, PAUSE_TIMEOUT, Stage, State, Summary};
 
 /// The leader waits this many election timeouts for a member that answers heartbeats, but does not accept the backup.
 const CHECK_TIMEOUTS: u32 = 5;
@@ -57,10 +57,14 @@ impl Replica {
         self
     }
 
-    /// Returns whether the cluster waits for a restore, according to the applied state.
+    /// Returns the applied state of the restores.
     #[must_use]
-    pub fn awaits_restore(&self) -> bool {
-        self.restores.summary.state.is_awaited()
+    pub fn restores(&self) -> &State {
+        self.restores.summary.state()
+    }
+
+    pub(super) fn is_paused_for_restore(&self) -> bool {
+        self.restores().is_paused()
     }
 
     /// Returns whether the cluster should wait for a restore, but the applied state does not say so yet. The member must not
@@ -69,7 +73,7 @@ impl Replica {
     pub fn is_about_to_await_restore(&self) -> bool {
         // Only a cluster of an earlier release stays at such a level, and it cannot wait.
         let is_too_old = (BASELINE..LEVEL).contains(&self.level.active());
-        self.restores.is_flagged && self.restores.summary.is_unused && !self.awaits_restore() && !is_too_old
+        self.restores.is_flagged && self.restores.summary.is_unused && !self.restores().is_awaited() && !is_too_old
     }
 
     pub(super) fn restore_deadline(&self) -> Instant {
@@ -111,6 +115,11 @@ impl Replica {
         if let Some(reason) = self.lacking_for_restore(stage, has_accepted) {
             return Some((Command::End { id, reason }, self.now));
         }
+        // This precedes the acceptance, so that the client knows of the watchers once the stage is approved.
+        if self.restores.summary.has_watchers && !self.restores().pause.is_watched && self.level.active() >= PAUSE_LEVEL
+        {
+            return Some((Command::Watched { id }, self.now));
+        }
         if !has_accepted {
             return Some((Command::Accept { id, member }, self.now));
         }
@@ -118,15 +127,15 @@ impl Replica {
             return None;
         }
         // A new leader has not heard from all members yet, and the client may have been unable to send.
-        let after = |since: Instant, timeouts| {
-            since.max(self.leader_since) + self.config.raft.election_timeout.saturating_mul(timeouts)
-        };
+        let after = |since: Instant, span| since.max(self.leader_since) + span;
+        let timeouts = |count| self.config.raft.election_timeout.saturating_mul(count);
         Some(if stage.is_approved {
-            (Command::End { id, reason: Failure::Expired }, after(self.restores.touched, IDLE_TIMEOUTS))
+            let idle = if self.is_paused_for_restore() { PAUSE_TIMEOUT } else { timeouts(IDLE_TIMEOUTS) };
+            (Command::End { id, reason: Failure::Expired }, after(self.restores.touched, idle))
         } else if self.raft.recently_active_members().is_subset(&stage.accepted) {
             (Command::Approve { id }, self.now)
         } else {
-            (Command::Approve { id }, after(self.restores.began, CHECK_TIMEOUTS))
+            (Command::Approve { id }, after(self.restores.began, timeouts(CHECK_TIMEOUTS)))
         })
     }
 

@@ -2,8 +2,8 @@
 
 use super::alarm::{Impact, v3_impact};
 use super::apply::Builder;
-use super::{LeaseChange, Need};
-use crate::auth::Author;
+use super::{LeaseChange, Need, View};
+use crate::auth::{AuthCommand, Author};
 use crate::command::{Command, Outcome};
 use crate::error::Error;
 use crate::operation::{Operation, OperationResult, Provenance};
@@ -51,9 +51,28 @@ impl Operation {
             Self::Archive(_) | Self::Quota(_) => Impact { changes: false, grows: false },
             // A restore replaces the data, so it may end NOSPACE. Each member checks its own room.
             Self::Restore(command) => {
-                use restore::Command::{Begin, Commit, Stage};
-                Impact { changes: matches!(**command, Begin { .. } | Stage { .. } | Commit { .. }), grows: false }
+                use restore::Command::{Begin, Check, Commit, Pause, Stage};
+                Impact {
+                    changes: matches!(
+                        **command,
+                        Begin { .. } | Check { .. } | Stage { .. } | Pause { .. } | Commit { .. }
+                    ),
+                    grows: false,
+                }
             }
+        }
+    }
+}
+
+impl View {
+    /// Returns an error if the cluster awaits a restore or is paused for one, and that blocks `operation`.
+    fn check_restore(&self, operation: &Operation) -> Result<(), Error> {
+        // The client of the restore may have to log in again during the pause.
+        let logs_in = matches!(operation, Operation::V3(Command::Auth(AuthCommand::OpenSession { .. })));
+        match self.restore.refusal() {
+            Some(Error::PausedForRestore) if logs_in => Ok(()),
+            Some(refusal) if operation.changes_restored_state() => Err(refusal),
+            _ => Ok(()),
         }
     }
 }
@@ -78,12 +97,10 @@ impl Builder<'_> {
         }
     }
 
-    /// Executes an authorized operation, unless an alarm blocks it.
+    /// Executes an authorized operation, unless an alarm or a restore blocks it.
     pub(super) fn execute(&mut self, operation: Operation, index: LogIndex) -> Result<OperationResult, Error> {
-        if self.store.view.restore.is_awaited() && operation.changes_restored_state() {
-            return Err(Error::AwaitsRestore);
-        }
-        if let Err(refusal) = self.store.view.check_alarms(&operation) {
+        let view = &self.store.view;
+        if let Err(refusal) = view.check_restore(&operation).and_then(|()| view.check_alarms(&operation)) {
             if let Operation::V3(Command::LeaseExpire(ids)) = operation {
                 self.leases.extend(ids.into_iter().map(LeaseChange::ExpiryRefused));
             }

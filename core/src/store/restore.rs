@@ -19,9 +19,9 @@ use super::{LoadError, Store, View, load};
 use crate::entry::Entry;
 use crate::format::codec;
 use crate::parallel::Parallel;
-use crate::restore::{Command, Failure, Size, Stage, State, Status, Summary};
+use crate::restore::{Command, Failure, PAUSE_LEVEL, Pause, SESSION_TTL_MAX, Size, Stage, State, Status, Summary};
 use crate::rows::Rows;
-use crate::{Blob, LogIndex, Revision};
+use crate::{Blob, LogIndex, Revision, Ttl};
 
 /// The store remembers the results of this many restores, so that their commands are not applied again.
 const ENDED_MAX: usize = 8;
@@ -48,7 +48,22 @@ impl View {
     /// Returns the facts about restores that a replica needs.
     #[must_use]
     pub fn restore_summary(&self) -> Summary {
-        Summary { state: Arc::clone(&self.restore), is_unused: self.is_unused() }
+        Summary { state: Arc::clone(&self.restore), is_unused: self.is_unused(), has_watchers: false }
+    }
+
+    /// Returns whether a client holds a lease or a v2 key with a TTL, or a member has reported watchers to the restore in
+    /// progress.
+    #[must_use]
+    pub fn has_sessions(&self) -> bool {
+        self.restore.pause.is_watched || self.leases.len() > 0 || self.v2.has_timers()
+    }
+
+    /// Returns the distinct TTLs of the leases, up to [`SESSION_TTL_MAX`]. It visits every lease.
+    #[must_use]
+    pub fn session_ttls(&self) -> BTreeSet<Ttl> {
+        let mut ttls = BTreeSet::new();
+        ttls.extend(self.leases.iter().map(|record| record.lease.ttl).filter(|ttl| *ttl <= SESSION_TTL_MAX));
+        ttls
     }
 
     /// Returns the bank of this view's records and values.
@@ -92,13 +107,17 @@ impl Builder<'_> {
                 state.is_awaited |= self.store.view.is_unused();
                 return Status::Unknown;
             }
-            Command::Begin { id, size } if state.status(id) == Status::Unknown => {
+            Command::Check { id, .. } if state.is_staging() => id,
+            Command::Begin { id, size } | Command::Check { id, size } if state.status(id) == Status::Unknown => {
                 self.end_stage(state, Status::Failed(Failure::Superseded));
                 state.stages += 1;
                 state.stage = Some(empty_stage(id, size));
                 id
             }
             Command::Begin { id, .. }
+            | Command::Check { id, .. }
+            | Command::Pause { id }
+            | Command::Watched { id }
             | Command::Stage { id, .. }
             | Command::Commit { id, .. }
             | Command::End { id, .. }
@@ -106,6 +125,7 @@ impl Builder<'_> {
             | Command::Approve { id } => id,
         };
         let bank = Bank(state.stages);
+        let lacks_pause = !state.is_paused() && self.store.view.feature_level() >= PAUSE_LEVEL;
         let Some(stage) = state.stage.as_mut().filter(|stage| stage.id == id) else { return state.status(id) };
         let invalid = |reason| Status::Failed(Failure::Invalid(reason));
         match command {
@@ -115,6 +135,13 @@ impl Builder<'_> {
                     self.end_stage(state, invalid(reason));
                 }
             }
+            Command::Pause { .. } if stage.is_approved => {
+                stage.touched = index;
+                state.pause.has_begun = true;
+            }
+            Command::Commit { .. } if stage.is_approved && lacks_pause => {
+                self.end_stage(state, Status::Failed(Failure::NotPaused));
+            }
             Command::Commit { chunks, revision, replaces_users, .. } if stage.is_approved => {
                 let status = self.commit_stage(stage, bank, chunks, revision, replaces_users);
                 if let Ok(Status::Done { revision, .. }) = status {
@@ -122,7 +149,12 @@ impl Builder<'_> {
                 }
                 self.end_stage(state, status.unwrap_or_else(invalid));
             }
-            Command::Begin { .. } | Command::Stage { .. } | Command::Commit { .. } => stage.touched = index,
+            Command::Begin { .. }
+            | Command::Check { .. }
+            | Command::Stage { .. }
+            | Command::Pause { .. }
+            | Command::Commit { .. } => stage.touched = index,
+            Command::Watched { .. } => state.pause.is_watched = true,
             Command::End { reason, .. } => self.end_stage(state, Status::Failed(reason)),
             Command::Accept { member, .. } => _ = stage.accepted.insert(member),
             Command::Approve { .. } => stage.is_approved = true,
@@ -131,9 +163,10 @@ impl Builder<'_> {
         state.status(id)
     }
 
-    /// Records the result of the restore in progress, if there is one. That leaves one bank unused.
+    /// Records the result of the restore in progress, if there is one. That ends its pause, and leaves one bank unused.
     fn end_stage(&mut self, state: &mut State, status: Status) {
         let Some(stage) = state.stage.take() else { return };
+        state.pause = Pause::default();
         if state.ended.len() == ENDED_MAX {
             state.ended.remove(0);
         }

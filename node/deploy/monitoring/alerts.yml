@@ -111,6 +111,21 @@ groups:
           summary: "{{ $labels.job }} refuses puts, because no quorum has room"
           description: "Start the members that are down, and see docs/operations/troubleshooting.md#full-disk."
 
+      - alert: QuorateAwaitsRestore
+        expr: max by (job) (quorate_restore_awaited) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} serves no data, because it awaits a restore"
+          description: "Restore a backup. See docs/operations/backup.md#restore-a-lost-cluster."
+
+      - alert: QuoratePausedForRestore
+        expr: max by (job) (quorate_restore_paused) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} serves no data, because a restore is replacing it"
+          description: "The pause ends by itself. See docs/operations/backup.md#the-pause."
+
       - alert: QuorateCommitStalled
         expr: max by (job) (quorate_commit_stalled) == 1
         for: 1m

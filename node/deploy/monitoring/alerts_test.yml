@@ -275,6 +275,35 @@ tests:
               summary: "quorate refuses puts, because no quorum has room"
               description: "Start the members that are down, and see docs/operations/troubleshooting.md#full-disk."
 
+  # QuorateAwaitsRestore and QuoratePausedForRestore
+  - interval: 1m
+    input_series:
+      - series: 'quorate_restore_awaited{job="quorate",instance="a"}'
+        values: '1x9 0x20'
+      - series: 'quorate_restore_paused{job="quorate",instance="a"}'
+        values: '0x19 1 0x9'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorateAwaitsRestore
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations:
+              summary: "quorate serves no data, because it awaits a restore"
+              description: "Restore a backup. See docs/operations/backup.md#restore-a-lost-cluster."
+      - eval_time: 20m
+        alertname: QuorateAwaitsRestore
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: QuoratePausedForRestore
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations:
+              summary: "quorate serves no data, because a restore is replacing it"
+              description: "The pause ends by itself. See docs/operations/backup.md#the-pause."
+      - eval_time: 21m
+        alertname: QuoratePausedForRestore
+        exp_alerts: []
+
   # QuorateCommitStalled
   - interval: 1m
     input_series:

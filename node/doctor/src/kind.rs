@@ -12,6 +12,8 @@ pub const UNSTARTED: &str = "unstarted";
 pub const STARTING: &str = "starting";
 /// The cluster serves no keys until a backup is restored.
 pub const AWAITS_RESTORE: &str = "awaits-restore";
+/// The cluster serves no keys until the restore in progress ends.
+pub const PAUSED_FOR_RESTORE: &str = "paused-for-restore";
 /// A server requires a client certificate or a password, and yours is missing or wrong.
 pub const ACCESS: &str = "access";
 /// An endpoint needs `https://` instead of `http://`, or the reverse. Or a server has certificate flags, but no

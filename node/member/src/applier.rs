@@ -12,7 +12,7 @@ mod transfer;
 mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -191,6 +191,8 @@ pub struct Applier<B: Backends> {
     generation: Generation,
     store: Store,
     hub: WatchHub,
+    /// See [`Applier::v2_watches`].
+    v2_watches: Arc<AtomicUsize>,
     sessions: Arc<Mutex<Sessions>>,
     /// See [`Applier::with_log_tail`]. Empty once the log is applied beyond it.
     log_tail: BTreeMap<LogIndex, Term>,
@@ -236,7 +238,7 @@ quorate_core::at_rest! {
     Applier<B: Backends> {
         temporary: hub_outputs, compacting, outgoing, incoming, is_state_lost, spare_bytes;
         parts: hub;
-        lasting: config, backends, backend, generation, store, sessions, log_tail, published,
+        lasting: config, v2_watches, backends, backend, generation, store, sessions, log_tail, published,
             delete_bytes_max, flushing, unflushed, unflushed_bytes, unflushed_bytes_max, reclaim, peak_bytes,
             kept_index_bytes_max, index_limit_bytes, peak_index_bytes, revision_limits, boot_id, reply_limits, recorder;
     }
@@ -292,6 +294,7 @@ impl<B: Backends> Applier<B> {
             sessions,
             log_tail: BTreeMap::new(),
             published,
+            v2_watches: Arc::default(),
             hub_outputs: Vec::new(),
             delete_bytes_max: DELETE_BYTES_MAX,
             flushing,
@@ -577,6 +580,7 @@ impl<B: Backends> Applier<B> {
         self.reclaim.v2_changed(v2_index, self.published.view.v2().index());
         effects.figures.add(&batch);
         self.publish_events(now, &mut batch, effects);
+        batch.applied.restores.has_watchers = self.has_watchers();
         let bytes = entries.iter().map(command_bytes).sum();
         self.unflushed.push_back((batch.applied.index, bytes));
         self.unflushed_bytes += bytes;

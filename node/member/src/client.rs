@@ -4,12 +4,14 @@
 //! - [`Balancer`] chooses an endpoint for each attempt, and finds the endpoints that are behind the others.
 //! - [`Call`] decides when an attempt is abandoned, and whether it is repeated.
 //! - [`Lease`] decides when a lease is renewed, and when it counts as lost.
+//! - [`restore`] makes the calls of an online restore.
 //!
 //! The policy relies only on behavior that Quorate and etcd have in common.
 
 mod balancer;
 mod call;
 mod lease;
+pub mod restore;
 #[cfg(test)]
 mod tests;
 

@@ -37,8 +37,8 @@ mod gate;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use gate::Leadership;
 pub use gate::{Admission, Gate, Phase, StreamKind};
+use gate::{Leadership, Restores};
 
 /// The read index requests of a starting member count up from this ID, and those of clients from 1. Each attempt needs a
 /// new ID, because the replica would otherwise keep the attempts that timed out.
@@ -112,7 +112,7 @@ pub(crate) struct Lifecycle {
     is_diverged: bool,
     is_removed: bool,
     is_aside: bool,
-    awaits_restore: bool,
+    restores: Restores,
     /// The end of the [`PORT_PAUSE`], while it lasts.
     ports_paused_until: Option<Instant>,
     leadership: Leadership,
@@ -123,7 +123,7 @@ pub(crate) struct Lifecycle {
 quorate_core::at_rest! {
     Lifecycle {
         temporary: handover_timeout, are_clients_gone, is_excluded, is_diverged, is_aside, ports_paused_until;
-        lasting: step, handover_term, awaits_restore, is_removed, leadership, leadership_due;
+        lasting: step, handover_term, restores, is_removed, leadership, leadership_due;
     }
 }
 
@@ -139,7 +139,7 @@ impl Lifecycle {
             is_diverged: replica.is_diverged(),
             is_removed: false,
             is_aside: false,
-            awaits_restore: false,
+            restores: Restores::NONE,
             ports_paused_until: None,
             leadership: Leadership::Lost,
             leadership_due: Instant::FAR,
@@ -160,10 +160,10 @@ impl Lifecycle {
             Step::Leaving { .. } => Phase::Leaving,
             Step::Stopped => Phase::Stopped,
         };
-        let Self { leadership, is_diverged, is_removed, is_aside, awaits_restore, .. } = *self;
+        let Self { leadership, is_diverged, is_removed, is_aside, restores, .. } = *self;
         let is_stopping = self.handover_timeout.is_some();
         let pauses_ports = self.ports_paused_until.is_some();
-        Gate { phase, leadership, is_diverged, is_removed, is_aside, is_stopping, pauses_ports, awaits_restore }
+        Gate { phase, leadership, is_diverged, is_removed, is_aside, is_stopping, pauses_ports, restores }
     }
 
     /// When [`Lifecycle::advance`] is due at the latest.
@@ -220,7 +220,7 @@ impl Lifecycle {
     pub(crate) fn advance(&mut self, now: Instant, replica: &Replica) -> bool {
         self.is_diverged = self.is_excluded || replica.is_diverged();
         (self.is_removed, self.is_aside) = (replica.is_removed(), replica.is_aside());
-        self.awaits_restore = replica.awaits_restore();
+        self.restores = Restores::of(replica.restores());
         self.ports_paused_until.take_if(|until| now >= *until || !self.is_aside);
         self.follow_leadership(now, replica);
         let handover_term = self.handover_term;

@@ -147,7 +147,9 @@ rpcs! {
 
     // `READ` means that these calls may be repeated.
     BeginRestore(restore::BeginRestoreRequest) => READ,
+    CheckRestore(restore::CheckRestoreRequest) => READ,
     StageRestore(restore::StageRestoreRequest) => READ,
+    PauseRestore(restore::PauseRestoreRequest) => READ.outdates(Permissions),
     CommitRestore(restore::CommitRestoreRequest) => READ.outdates(Permissions),
     AbortRestore(restore::AbortRestoreRequest) => READ,
     RestoreStatus(restore::RestoreStatusRequest) => READ.outdates(Permissions),

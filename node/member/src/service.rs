@@ -215,7 +215,7 @@ pub trait Method: prost::Message + Clone + Default + 'static {
     /// Whether every member answers it, even a learner, and even one whose state has diverged.
     const IS_SERVED_BY_ANY_MEMBER: bool = false;
 
-    /// Whether a cluster that awaits a restore answers it.
+    /// Whether a cluster that awaits a restore, or is paused for one, answers it.
     const IS_SERVED_BEFORE_RESTORE: bool = false;
 
     /// Whether a learner answers it too.
@@ -328,12 +328,12 @@ pub fn admit_without_index(is_for_learners: bool, state: &ServerState<'_>) -> Re
     Ok(())
 }
 
-/// Fails if the cluster awaits a restore, so that no client takes its empty store for the real one.
+/// Fails if the cluster awaits a restore, so that no client takes its empty store for the real one, or is paused for one.
 ///
 /// # Errors
-/// [`Error::AwaitsRestore`].
+/// [`Error::AwaitsRestore`], [`Error::PausedForRestore`].
 pub fn check_restored(view: &View) -> Result<(), Error> {
-    if view.restore().is_awaited() { Err(Error::AwaitsRestore) } else { Ok(()) }
+    view.restore().refusal().map_or(Ok(()), Err)
 }
 
 /// Checks that `author` may download a snapshot of `published`. `quorate-etcd` writes the snapshot file.
@@ -343,7 +343,10 @@ pub fn check_restored(view: &View) -> Result<(), Error> {
 pub fn check_snapshot<S>(author: &Author, published: &Published<S>, status: &MemberStatus) -> Result<(), Error> {
     check_not_diverged(status)?;
     check_loaded(&published.view)?;
-    check_restored(&published.view)?;
+    // A paused cluster serves backups, because the restore saves its state then.
+    if published.view.restore().is_awaited() {
+        return Err(Error::AwaitsRestore);
+    }
     published.view.authorize_call(author, &Need::Root)
 }
 

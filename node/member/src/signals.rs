@@ -25,6 +25,8 @@ pub enum Absence {
     Diverged,
     /// The cluster serves no data until it is restored.
     AwaitingRestore,
+    /// The cluster serves no data until the restore in progress ends.
+    PausedForRestore,
     /// The member is stopping, is stepping aside, or was removed.
     Leaving,
 }
@@ -52,7 +54,7 @@ pub struct Signals {
     /// way, with [`Gate::is_healthy`] and [`Gate::admit_version`].
     pub absence: Option<Absence>,
     /// Whether liveness checks read the member's state. A diverged member would fail them, and after the restart it would
-    /// serve until it finds the same problem. A cluster that awaits a restore would fail them too.
+    /// serve until it finds the same problem. A cluster that withholds its data would fail them too.
     pub reads_for_liveness: bool,
     /// The alarms for the alarm list, the status and the metrics.
     pub listed_alarms: Vec<pb::AlarmMember>,
@@ -71,6 +73,7 @@ impl Absence {
             _ if gate.is_diverged() => Some(Self::Diverged),
             Phase::Starting => Some(Self::Starting),
             Phase::Serving if gate.awaits_restore() => Some(Self::AwaitingRestore),
+            Phase::Serving if gate.withholds_data() => Some(Self::PausedForRestore),
             _ => Some(Self::Leaving),
         }
     }
@@ -88,7 +91,7 @@ impl Signals {
         };
         Self {
             absence: Absence::of(gate),
-            reads_for_liveness: !gate.is_diverged() && !gate.awaits_restore(),
+            reads_for_liveness: !gate.is_diverged() && !gate.withholds_data(),
             listed_alarms: alarms(active.iter().copied()),
             own_alarms: types(&|alarm| concerns(*alarm, member)),
             stopping_alarms: types(&|alarm| alarm.excluded().is_none()),

@@ -144,7 +144,8 @@ pub fn code(error: &Error) -> Code {
         | Error::TimeoutConnectionLost
         | Error::TimeoutWaitApplied
         | Error::Unhealthy
-        | Error::AwaitsRestore => Code::Unavailable,
+        | Error::AwaitsRestore
+        | Error::PausedForRestore => Code::Unavailable,
         Error::Corrupt => Code::DataLoss,
         // etcd has better codes for these, but they never reach the wire; for users without password it has none.
         Error::TooManyRequests | Error::TimeoutLeaderTransfer | Error::NoPasswordUser | Error::NotEnoughStarted => {
@@ -224,6 +225,7 @@ mod tests {
             14,
             "the cluster awaits a restore, and serves no data until `quoratectl restore` has run",
         ),
+        (Error::PausedForRestore, 14, "the cluster is paused for a restore"),
     ];
 
     #[test]

@@ -193,18 +193,21 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let (directory, opened_streams) = dial_peers(config, &started, stage, &others, connector, &metrics);
     let lost_incarnation = started.applier.is_state_lost().then(|| inquiry::own_incarnation(started.replica.raft()));
 
-    let observer =
-        Arc::new(Reporter::new(id, Arc::clone(&metrics), Arc::clone(&directory), config.heartbeat, config.slow));
+    let restores = started.replica.restores();
+    let observer = Arc::new(Reporter::new(
+        id,
+        Arc::clone(&metrics),
+        Arc::clone(&directory),
+        config.heartbeat,
+        config.slow,
+        restores,
+    ));
     let resources = Resources::with_limits(sizes.budget);
     let disks = disk_space::Disks::new(config, started.wal.disk_mut().wait_when_full());
     let Started { wal, applier, replica, .. } = started;
     let awaits_restore = config.awaits_restore || data_dir.awaits_restore();
     let replica = if awaits_restore { replica.awaiting_restore() } else { replica };
-    if replica.awaits_restore() || replica.is_about_to_await_restore() {
-        tracing::warn!(
-            "the store is empty; unless the other members have data, start them all and run `quoratectl restore`"
-        );
-    }
+    let v2_watches = applier.v2_watches();
     let memory = MemoryUse::new(sizes.memory);
     let mut applier = applier.limiting_watches(resources.backlogs.clone());
     if let Some(archiver) = &archiver {
@@ -237,13 +240,14 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
 
     let mut background_tasks = spawn_background_tasks(config, sizing, &server, &directory, disks);
     let rebuild = rebuild::run(member.clone(), Arc::clone(&directory), data_dir.expendable_mark());
+    background_tasks.push(task::spawn(observer::announce_awaited_restore(member.gate())).abort_handle());
     background_tasks.push(task::spawn(rebuild).abort_handle());
     background_tasks.push(task::spawn(ages::save(Arc::clone(&server), data_dir.ages_file())).abort_handle());
     if let Some(incarnation) = lost_incarnation {
         let waiting = exclusion::wait(member.clone(), Arc::clone(&directory), helper_urls, incarnation);
         background_tasks.push(task::spawn(waiting).abort_handle());
     }
-    let (mut servers, v2) = (JoinSet::new(), Arc::new(V2::new(&server, &config.name, &directory)));
+    let (mut servers, v2) = (JoinSet::new(), Arc::new(V2::new(&server, &config.name, &directory, v2_watches)));
     // Keys expire even without `--enable-v2`, because other members may serve them.
     servers.spawn(v2::run(Arc::clone(&v2)));
     servers.spawn(report_opened_streams(opened_streams, member.clone()));

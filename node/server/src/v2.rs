@@ -7,6 +7,7 @@ mod statistics;
 mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::SystemTime;
 
 use axum::Router;
@@ -40,9 +41,13 @@ pub(crate) struct V2 {
 }
 
 impl V2 {
-    /// `name` is the member's name.
-    pub(crate) fn new(server: &Arc<Server>, name: &str, directory: &Arc<Directory>) -> Self {
-        Self { server: Arc::clone(server), watches: Watches::new(), statistics: Statistics::new(name, directory) }
+    /// `name` is the member's name, and `watches` counts the open watches.
+    pub(crate) fn new(server: &Arc<Server>, name: &str, directory: &Arc<Directory>, watches: Arc<AtomicUsize>) -> Self {
+        Self {
+            server: Arc::clone(server),
+            watches: Watches::new(watches),
+            statistics: Statistics::new(name, directory),
+        }
     }
 }
 

@@ -81,9 +81,6 @@ impl Actor for LockClients {
                 if contender.wants_to_switch() {
                     contender.switch_member(&members);
                 }
-                if is_last && let Some(restored) = oracles.history.restored_revision() {
-                    contender.restart_after_restore(restored);
-                }
                 match contender.next(now, is_last) {
                     Next::Wait(_)
                         if contender.watch.as_ref().is_some_and(|it| it.connected && talks_to_removed_member(it)) =>

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use quorate_api::quorate::restore::v1::RestoreResponse;
 use quorate_core::restore::Status;
+use quorate_member::client::restore::Step;
 
 use self::backup::SavedBackup;
-use self::command::{Command, Plan, Step};
+use self::command::{Arguments, Command};
 use super::Actor;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
@@ -67,19 +69,19 @@ impl Restorer {
             self.backups.push(Arc::new(SavedBackup::save(env, oracles, member)?));
             oracles.has_backup = true;
         }
-        if let Fault::Restore { age, jump, users, mishap, calls } = fault {
-            self.run(env, oracles, age, Plan { jump, users, mishap, calls });
+        if let Fault::Restore { age, jump, users, pause, mishap, calls } = fault {
+            self.run(env, oracles, now, age, Arguments { jump, users, pause, mishap, calls });
             self.advance(env, oracles, now);
         }
         Ok(())
     }
 
     /// Starts a command for the backup that has `age` newer ones, or else for the oldest.
-    fn run(&mut self, env: &mut Env, oracles: &mut Oracles, age: usize, plan: Plan) {
+    fn run(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, age: usize, arguments: Arguments) {
         let backup = Arc::clone(&self.backups[(self.backups.len() - 1).saturating_sub(age)]);
         let id = env.client_links[self.link].rng.next_u64().max(1);
-        oracles.restores().observe_command(id, Arc::clone(&backup.contents));
-        self.commands.push(Command::new(id, backup, plan));
+        oracles.restores().observe_command(id, Arc::clone(&backup.contents), arguments.pause);
+        self.commands.push(Command::new(now, id, backup, arguments));
     }
 
     /// Sends the calls that are due, each to a random member.
@@ -87,9 +89,10 @@ impl Restorer {
         let (client, members) = (self.link, oracles.members_to_ask(env));
         for command in self.commands.iter_mut().filter(|_| !members.is_empty()) {
             self.busy_at = now;
-            while let Some(step) = command.next_step(now) {
+            while let Some(request) = command.next_call(now) {
                 self.calls += 1;
-                let (call, id, encoded) = (self.calls, command.id, command.encode(step));
+                let (call, id) = (self.calls, command.id);
+                let (step, encoded) = (request.step(), request.encode());
                 self.pending.insert(call, (id, step, oracles.restores().status(id)));
                 let rng = &mut env.client_links[client].rng;
                 let member = one_of(rng, &members);
@@ -103,6 +106,7 @@ impl Restorer {
             }
         }
         self.commands.retain(|command| !command.has_ended());
+        oracles.restores().is_commanded = !self.commands.is_empty() || !self.pending.is_empty();
         if !self.commands.is_empty() || oracles.awaits_restore() {
             self.set_timer(env, now + STEP_PAUSE);
         }
@@ -122,12 +126,9 @@ impl Actor for Option<Restorer> {
     fn step(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, _: usize, timer: u64) {
         let Some(restorer) = self.as_mut().filter(|restorer| restorer.timer == timer) else { return };
         if oracles.awaits_restore() && restorer.commands.is_empty() && now > restorer.busy_at + REPEAT_PAUSE {
-            restorer.run(
-                env,
-                oracles,
-                0,
-                Plan { jump: CLOCK_JUMP, users: Users::Keep, mishap: Mishap::None, calls: 0 },
-            );
+            let arguments =
+                Arguments { jump: CLOCK_JUMP, users: Users::Keep, pause: 0, mishap: Mishap::None, calls: 0 };
+            restorer.run(env, oracles, now, 0, arguments);
         }
         restorer.advance(env, oracles, now);
     }
@@ -144,12 +145,11 @@ impl Actor for Option<Restorer> {
         let Some((id, step, before)) = restorer.pending.remove(&call) else { return Ok(()) };
         let text = || answer.as_ref().map_or("gives up".into(), describe_answer);
         env.recorder.note(now, || TimelineEvent::RequestEnded { client, call, text: text() });
-        let reply = answer.and_then(Result::ok).map(wire::message);
-        reply.iter().try_for_each(|reply| oracles.check_restore_reply(id, &before, reply))?;
-        match (restorer.commands.iter_mut().find(|command| command.id == id), reply) {
-            (Some(command), Some(reply)) => command.replied(now, step, &reply),
-            (Some(command), None) => command.failed(now, step),
-            (None, _) => {}
+        let answer = answer.map(|answer| answer.map(wire::message::<RestoreResponse>));
+        answer.iter().flatten().try_for_each(|reply| oracles.check_restore_reply(id, &before, reply))?;
+        if let Some(command) = restorer.commands.iter_mut().find(|command| command.id == id) {
+            command.answered(now, step, answer);
+            command.ending().map_or(Ok(()), |ending| oracles.check_restore_ending(id, ending))?;
         }
         restorer.advance(env, oracles, now);
         Ok(())

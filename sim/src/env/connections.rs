@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_member::lifecycle::Phase;
+use quorate_member::lifecycle::Gate;
 use quorate_member::rpc::Rpc;
 
 use super::event::Event;
@@ -13,8 +13,8 @@ use crate::plan::workload::Token;
 /// The connections of clients to one process.
 #[derive(Default)]
 pub(crate) struct Connections {
-    /// The process's phase as of its last turn, or `None` before the first.
-    pub(crate) phase: Option<Phase>,
+    /// The process's gate as of its last turn, or `None` before the first.
+    pub(crate) gate: Option<Gate>,
     /// When the process began to serve.
     pub(crate) ready_at: Option<Nanos>,
     /// Requests that wait for the gate, with the time of their arrival.

@@ -41,7 +41,7 @@ impl Host<'_> {
             reads.observe_call(now, member, call);
         }
         self.env.trace.event(now, Kind::Call, member, call.call, &bytes, || format!("{call:?} {rpc:?}"));
-        if matches!(rpc, Rpc::BeginRestore | Rpc::StageRestore | Rpc::CommitRestore) {
+        if matches!(rpc, Rpc::BeginRestore | Rpc::StageRestore | Rpc::PauseRestore | Rpc::CommitRestore) {
             self.nemesis.transitions.observe_restore_step(self.env, now, member, rpc == Rpc::CommitRestore);
         }
         match &mut self.env.machines[member].process {
@@ -147,9 +147,9 @@ impl Host<'_> {
         token: Option<Token>,
         requests: Vec<pb::WatchRequest>,
     ) -> Verdict {
-        // Learners, and members that are starting, stopping or awaiting a restore, do not serve watches.
+        // Learners, and members that are starting, stopping or withholding their data, do not serve watches.
         let serves =
-            |process: &&mut Process| !process.is_learner() && process.accepts_streams() && !process.awaits_restore();
+            |process: &&mut Process| !process.is_learner() && process.accepts_streams() && !process.withholds_data();
         let Some(process) = self.env.machines[member].process.as_mut().filter(serves) else {
             self.env.break_stream(now, subscription);
             return Ok(());

@@ -102,7 +102,7 @@ impl Host<'_> {
         if !process.accepts_streams()
             || process.is_learner()
             || process.replica().is_diverged()
-            || process.awaits_restore()
+            || process.withholds_data()
         {
             return Ok(());
         }

@@ -119,7 +119,14 @@ impl Host<'_> {
                 }
             }
             // The cluster refuses this call until its level has risen, whether or not a member restarts.
-            (Err(_), _) if rpc == Rpc::BeginRestore && process.published().view.feature_level() < BASELINE => Ok(()),
+            (Err(_), _)
+                if matches!(rpc, Rpc::BeginRestore | Rpc::CheckRestore)
+                    && process.published().view.feature_level() < BASELINE =>
+            {
+                Ok(())
+            }
+            // The audit checks that the cluster was paused.
+            (Err(status), _) if *status == Error::PausedForRestore.into() => Ok(()),
             (Err(status), _) => self.oracles.suspicions.tolerate(self.final_phase.rolling_restart.check_failure(
                 member,
                 (rpc, arrived),
@@ -134,11 +141,17 @@ impl Host<'_> {
         let Some(process) = &machine.process else { return Ok(()) };
         let (gate, published) = (process.gate(), process.published());
         let (id, phase) = (process.own_record().id, gate.phase());
-        let before = machine.connections.phase.replace(phase).unwrap_or(Phase::Starting);
+        let earlier = machine.connections.gate.replace(gate);
+        let before = earlier.map_or(Phase::Starting, |earlier| earlier.phase());
+        let ending =
+            earlier.filter(|it| *it != gate).and_then(|it| gate.interruption_since(it, StreamKind::Endless, false));
         if gate.admit(false) == Admission::Serve && !process.replica().is_diverged() {
             self.oracles.suspicions.tolerate(self.oracles.restarts.check_served(id, published.applied))?;
         }
         self.oracles.suspicions.tolerate(self.final_phase.rolling_restart.check_leader(member, gate))?;
+        if ending == Some(Error::PausedForRestore) {
+            self.end_streams(now, member);
+        }
         if phase == before {
             return Ok(());
         }

@@ -128,7 +128,7 @@ fn compare_status(process: &Process) -> Comparison {
     compare("the term and the leader in its status", (status.raft_term, status.leader), leadership)?;
     let bytes = view.logical_bytes().max(PAGE_BYTES).cast_signed();
     compare("the size in its status", status.db_size_in_use, bytes.min(status.db_size))?;
-    let has_problem = raft.leader.is_none() || view.alarms().next().is_some() || process.awaits_restore();
+    let has_problem = raft.leader.is_none() || view.alarms().next().is_some() || process.withholds_data();
     compare("the presence of errors in its status", !status.errors.is_empty(), has_problem)?;
     let levels = LevelsRequest::finish((), None, &state).map_err(failed)?;
     compare("the reported feature level", levels.active, view.feature_level().0)

@@ -76,7 +76,9 @@ impl ClientHistory {
                 self.recorded.fail(id, now);
             }
             Some(Err(CallError::Status(status)))
-                if status == Error::FeatureLevelTooLow.into() || status == Error::AwaitsRestore.into() =>
+                if [Error::FeatureLevelTooLow, Error::AwaitsRestore, Error::PausedForRestore]
+                    .map(Into::into)
+                    .contains(&status) =>
             {
                 self.recorded.fail(id, now)
             }
@@ -106,11 +108,6 @@ impl ClientHistory {
         let skipped = self.last_restore.map_or(0, |(_, skipped)| skipped) + restored.revision.0 - restored.before.0 - 1;
         self.last_restore = Some((restored.revision, skipped));
         self.restores.push_back(restored);
-    }
-
-    /// Returns the revision of the last restore.
-    pub(crate) fn restored_revision(&self) -> Option<Revision> {
-        self.last_restore.map(|(revision, _)| revision)
     }
 
     /// Returns the number of revisions up to the newest known one, without those that restores have skipped.

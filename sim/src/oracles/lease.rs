@@ -4,7 +4,7 @@
 //! - During that time, no client gets a response that the lease does not exist.
 //! - A keep-alive that reaches the leader in time keeps its lease (`lease/in_time.rs`).
 //! - A revoked lease cannot be renewed.
-//! - A restore ends the leases that its backup lacks, and gives the others their full TTL.
+//! - A restore ends all leases, but not early if their TTL is within its pause. Those of its backup get new IDs.
 //! - Responses to `LeaseTimeToLive` are correct (`lease/time_to_live.rs`).
 //! - A lease that is not renewed expires. `starvation.rs` checks this whenever a leader has made progress for a while.
 //!   `Reference::check_leases_expired` checks it before and after the final power cut, which restarts the timers of all
@@ -50,14 +50,12 @@ pub(crate) struct Leases {
     lifetimes: BTreeMap<LeaseId, Lifetime>,
     /// Leases that may end at any time, since a client tried to revoke them or to grant the same ID again.
     may_end_early: BTreeSet<LeaseId>,
-    /// When the revocation was answered, or when a restore without the lease was committed.
+    /// When the revocation was answered, or when a restore was committed.
     revoked: BTreeMap<LeaseId, Nanos>,
     /// The entry of the latest restore.
     restored_at: LogIndex,
-    /// The leases that existed just before a restore, or just after it.
-    met_restore: BTreeSet<LeaseId>,
-    /// The leases that a restore has brought back. A reply that names one may refer to its earlier life.
-    revived: BTreeSet<LeaseId>,
+    /// The leases that a restore has ended.
+    ended_by_restore: BTreeSet<LeaseId>,
     /// The number of leases that expired.
     pub expired: u64,
     time_to_live: TimeToLive,
@@ -73,8 +71,7 @@ impl Leases {
             may_end_early: BTreeSet::new(),
             revoked: BTreeMap::new(),
             restored_at: LogIndex(0),
-            met_restore: BTreeSet::new(),
-            revived: BTreeSet::new(),
+            ended_by_restore: BTreeSet::new(),
             expired: 0,
             time_to_live: TimeToLive::new(election),
             in_time: InTime::default(),
@@ -110,46 +107,42 @@ impl Leases {
 
     /// The revocation of the lease was answered.
     pub(crate) fn observe_revocation(&mut self, id: LeaseId, now: Nanos) {
-        if !self.revived.contains(&id) {
-            self.revoked.insert(id, now);
-        }
+        self.revoked.insert(id, now);
     }
 
-    /// Replaces all leases with those of a restore that has just been committed. `reference/lifetimes.rs` checks that a
-    /// revived lease gets its full TTL.
-    pub(super) fn observe_restore(&mut self, now: Nanos, Restored { index, backup, old_leases, .. }: &Restored) {
+    /// Replaces all leases with those of a restore that has just been committed. `reference/lifetimes.rs` checks that the new
+    /// ones get their full TTL.
+    ///
+    /// # Errors
+    /// A lease whose TTL is within the pause was still guaranteed to live, or the former owner of a lease can renew it.
+    pub(super) fn check_restore(&mut self, now: Nanos, restored: &Restored) -> Verdict {
+        let Restored { index, backup, old_leases, pause, .. } = restored;
         self.restored_at = *index;
-        let kept = BTreeSet::from_iter(backup.leases.iter().map(|lease| lease.id));
         // No member may have applied the latest grants and expiries yet.
         let unended =
             self.lifetimes.iter().filter(|(_, it)| it.since.is_some() && it.ended.is_none()).map(|(id, _)| *id);
-        for id in Vec::from_iter(unended.chain(old_leases.iter().copied()).filter(|id| !kept.contains(id))) {
+        for id in Vec::from_iter(unended.chain(old_leases.keys().copied())) {
             self.lifetimes.entry(id).or_default().ended = Some(now);
-            self.may_end_early.insert(id);
             self.revoked.insert(id, now);
+            self.ended_by_restore.insert(id);
+            // Exemption: a holder whose TTL exceeds the pause of a restore may overlap with its successor.
+            if old_leases.get(&id).is_some_and(|ttl| nanos(*ttl) > *pause) {
+                self.may_end_early.insert(id);
+            }
+            self.check_end(id)?;
         }
         for lease in &backup.leases {
-            let lifetime = self.lifetimes.entry(lease.id).or_default();
-            lifetime.granted.insert(lease.ttl);
-            lifetime.since.get_or_insert(now);
-            if !old_leases.contains(&lease.id) {
-                (lifetime.since, lifetime.ended) = (Some(now), None);
-                self.revoked.remove(&lease.id);
-                self.may_end_early.insert(lease.id);
-                self.revived.insert(lease.id);
+            let lifetime = Lifetime { granted: [lease.ttl].into(), since: Some(now), ..Lifetime::default() };
+            if self.lifetimes.insert(lease.id, lifetime).is_some() {
+                return Err(Oracle::Lease.violation(format!("a restore gives lease {} back to its owner", lease.id)));
             }
         }
-        self.met_restore.extend(old_leases.union(&kept));
+        Ok(())
     }
 
-    /// Whether a restore may have removed the lease or its keys, or brought them back.
-    pub(crate) fn has_met_restore(&self, id: LeaseId) -> bool {
-        self.met_restore.contains(&id)
-    }
-
-    /// Whether a restore has ended the lease, perhaps before another one has brought it back.
-    pub(crate) fn was_dropped_by_restore(&self, id: LeaseId) -> bool {
-        self.has_met_restore(id) && self.may_end_early.contains(&id)
+    /// Whether a restore has ended the lease. Its keys may have returned, under another lease.
+    pub(crate) fn was_ended_by_restore(&self, id: LeaseId) -> bool {
+        self.ended_by_restore.contains(&id)
     }
 
     /// Checks the lease changes in a batch that a member has applied. A restore has overruled those before it.
@@ -251,8 +244,7 @@ impl Leases {
             self.lifetimes.remove(&id);
             self.may_end_early.remove(&id);
             self.revoked.remove(&id);
-            self.met_restore.remove(&id);
-            self.revived.remove(&id);
+            self.ended_by_restore.remove(&id);
         }
         self.time_to_live.prune(&self.lifetimes);
     }

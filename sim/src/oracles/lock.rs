@@ -7,8 +7,8 @@
 //! - A contender that acquires the lock was first in the queue at the response's revision.
 //! - An observer sees each leader and each proclamation once and in order, starting at its first revision.
 //!
-//! A restore rewinds the queue behind its contenders' backs: it removes keys whose leases live, and brings back keys that
-//! precede the holder's. A place from before a restore therefore only has to be in the queue, and need not be its first.
+//! A restore ends every contender's lease, and brings back keys that nobody owns. A contender that continues with a place
+//! from before the restore has outlived its lease, so that place need not be the first.
 //!
 //! `actors/lock_clients.rs` checks that every waiter acquires the lock after the faults end.
 
@@ -76,11 +76,11 @@ impl Locks {
         self.counters.handovers += u64::from(self.last_holder.is_some_and(|last| last != contender));
         self.last_holder = Some(contender);
         self.holders.insert(contender, lease);
-        if !keeps_place(leases, lease, now) {
+        if !leases.is_surely_alive(lease, now) {
             return Ok(());
         }
         let others = self.holders.iter().filter(|(other, _)| **other != contender);
-        match others.into_iter().find(|(_, theirs)| keeps_place(leases, **theirs, now)) {
+        match others.into_iter().find(|(_, theirs)| leases.is_surely_alive(**theirs, now)) {
             None => Ok(()),
             Some((other, theirs)) => fail(format!(
                 "contender {contender} acquires the lock at {now} with lease {lease} and place {place}, while {other} \
@@ -113,7 +113,7 @@ impl Locks {
     ) -> Verdict {
         self.counters.lost += u64::from(self.holders.contains_key(&contender));
         self.counters.fenced_writes_refused += u64::from(by == LossEvidence::GuardedWrite);
-        if keeps_place(leases, lease, now) {
+        if leases.is_surely_alive(lease, now) {
             return fail(format!(
                 "contender {contender} learns by {by:?} at {now} that it has lost the lock, although lease {lease} is alive"
             ));
@@ -195,14 +195,6 @@ impl Locks {
         }
         Ok(())
     }
-}
-
-/// Whether the contender with this lease can lose its place only by its own doing.
-///
-/// Exemption: after a restore, several clients can hold one lock, and a fencing token can fall. This applies only to
-/// leases from before the restore.
-fn keeps_place(leases: &Leases, lease: LeaseId, now: Nanos) -> bool {
-    leases.is_surely_alive(lease, now) && !leases.has_met_restore(lease)
 }
 
 /// Whether the change is relevant for the lock.

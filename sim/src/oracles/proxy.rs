@@ -43,6 +43,8 @@ pub(crate) struct StreamChecker {
     refused: BTreeSet<Option<Token>>,
     /// The tokens with which a member has refused a whole stream, each with that stream's status.
     refused_streams: Vec<(Option<Token>, Status)>,
+    /// When a member last ended a stream of the proxy because of a restore.
+    paused_at: Option<Nanos>,
     /// Since when the member on each machine has been serving with a leader.
     serving_since: BTreeMap<usize, Nanos>,
 }
@@ -90,6 +92,11 @@ impl StreamChecker {
     /// A member has refused the stream that `connect` opened.
     pub(crate) fn observe_refused_stream(&mut self, connect: &Connect, status: &Status) {
         self.refused_streams.push((connect.token.clone(), status.clone()));
+    }
+
+    /// A member has ended a stream of the proxy, because a restore has paused the cluster.
+    pub(crate) fn observe_pause(&mut self, now: Nanos) {
+        self.paused_at = Some(now);
     }
 
     /// A client has opened a stream.
@@ -162,6 +169,8 @@ impl StreamChecker {
         let serving = self.serving_since.iter().find(|(_, since)| **since + SEARCH_TIME_MAX <= now);
         let is_justified = if *status == Error::NoLeader.into() {
             stream.requires_leader && serving.is_none()
+        } else if *status == Error::PausedForRestore.into() {
+            self.paused_at == Some(now)
         } else {
             self.refused.contains(&stream.token)
                 || self.refused_streams.contains(&(stream.token.clone(), status.clone()))

@@ -351,7 +351,9 @@ impl Reference {
                             }
                             result.map(V3)
                         }
-                        Operation::V2(_) | Operation::Quota(_) if self.restores.is_awaited => Err(Error::AwaitsRestore),
+                        Operation::V2(_) | Operation::Quota(_) if let Some(refusal) = self.restores.refusal() => {
+                            Err(refusal)
+                        }
                         Operation::V2(command) => {
                             let is_on = |kind| self.alarms.iter().any(|alarm| alarm.kind == kind);
                             self.v2.execute(now, &command, (is_on(AlarmKind::Corrupt), is_on(AlarmKind::NoSpace)))?
@@ -383,8 +385,12 @@ impl Reference {
             self.denied += 1;
             self.denied_changes.extend(matches!(command, Command::Members(_)).then_some(at));
         })?;
-        if self.restores.is_awaited && (is_stopped_by_corrupt(command) || matches!(command, Command::Auth(_))) {
-            return Err(Error::AwaitsRestore);
+        let changes_users = match command {
+            Command::Auth(AuthCommand::OpenSession { .. }) => self.restores.is_awaited,
+            command => matches!(command, Command::Auth(_)),
+        };
+        if let Some(refusal) = self.restores.refusal().filter(|_| is_stopped_by_corrupt(command) || changes_users) {
+            return Err(refusal);
         }
         let alarms = &self.alarms;
         if is_stopped_by_corrupt(command) && alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {

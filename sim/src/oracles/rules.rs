@@ -129,7 +129,7 @@ impl Rules {
         reference: Option<&Reference>,
     ) -> Verdict {
         let (state, applied) = (process.server_state(), process.published().applied);
-        if applied < self.next_calls || process.is_learner() || state.status.is_diverged || process.awaits_restore() {
+        if applied < self.next_calls || process.is_learner() || state.status.is_diverged || process.withholds_data() {
             return Ok(());
         }
         self.next_calls = LogIndex(applied.0 + (applied.0 / 8).clamp(1, CALLS_CHECKED_EVERY));

@@ -105,9 +105,9 @@ impl V2 {
     }
 
     /// Replaces the nodes with those of `backup`, and clears the history of events.
-    pub(super) fn restore(&mut self, backup: &Model) {
-        if !self.model.is_unused() || !backup.is_unused() {
-            self.model = Arc::new(self.model.replaced_by(backup));
+    pub(super) fn restore(&mut self, backup: &Model, lowest_index: u64) {
+        if !self.model.is_unused() || !backup.is_unused() || lowest_index > 0 {
+            self.model = Arc::new(self.model.replaced_by(backup, lowest_index));
             self.restores.push(self.model.index);
             (self.is_used, self.stable) = (true, None);
         }

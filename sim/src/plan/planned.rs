@@ -245,9 +245,9 @@ faults! {
     /// Saves a backup from the member, for a later `restore`. Skipped unless the member serves clients.
     "backup" Backup { member: Member } => "A backup of {} is saved", Name(member);
     /// Restores the backup that has `age` newer ones, or a new one if there is none. The cluster continues at least `jump`
-    /// revisions above it. The `mishap` strikes the command after this many `calls`, or at its commit.
+    /// revisions above it. Its pause outlasts the leases with a TTL of at most `pause`. The `mishap` strikes the command after this many `calls`, or at its commit.
     "restore" Restore {
-        age: Number = "0", jump: JUMP = "0", users: Word = "keep", mishap: Word = "none", calls: Number = "3"
+        age: Number = "0", jump: JUMP = "0", users: Word = "keep", pause: Time = "0s", mishap: Word = "none", calls: Number = "3"
     } => "A backup is restored{}", if mishap == Mishap::None { String::new() } else { format!(", with the mishap {mishap}") };
 
     // The archive and the proxy

@@ -33,7 +33,11 @@ words! {
     /// The operator cancels the command.
     Abort "abort",
     /// The command commits without sending the remaining chunks.
-    EarlyCommit "early-commit"
+    EarlyCommit "early-commit",
+    /// The command hangs while it saves the paused state.
+    Hang "hang",
+    /// The operator only rehearses the command.
+    DryRun "dry-run"
 }
 
 words! {
@@ -380,6 +384,8 @@ pub enum Fault {
         jump: u64,
         /// The fate of the users, if authentication is enabled.
         users: Users,
+        /// The pause outlasts the leases whose TTL is at most this long.
+        pause: Nanos,
         /// What goes wrong with the command.
         mishap: Mishap,
         /// The mishap follows this many calls, or the first call that commits.

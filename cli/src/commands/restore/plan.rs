@@ -1,18 +1,28 @@
 //! Describes what a restore would change, before it begins.
 
+use std::time::Duration;
+
 use quorate_api::etcdserverpb::{AuthStatusRequest, RangeRequest, StatusRequest};
 use quorate_api::quorate::restore::v1::RestoreStatusRequest;
+use quorate_core::restore::PAUSE_TIMEOUT;
+use quorate_etcd::go::format_duration;
+use quorate_member::client::backoff;
 use quorate_system::secrets::redact;
+use tokio::time::{Instant, sleep};
 
 use super::comparison::{Comparison, Keys, all_keys};
 use super::snapshot::Snapshot;
 use super::{count_keys, refusal};
 use crate::client::Client;
 use crate::escape;
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::flags::Args;
 use crate::json::Object;
 use crate::print::{Show, Style, Text};
+use crate::progress::Progress;
+
+/// How long the command waits for the pause of another restore. That is enough if the other command has died.
+const FOREIGN_PAUSE_MAX: Duration = PAUSE_TIMEOUT.saturating_mul(2);
 
 /// The cluster before the restore.
 #[derive(Debug, Default)]
@@ -21,14 +31,14 @@ pub(super) struct Present {
     /// Whether the cluster awaits a restore, and therefore has nothing to lose.
     pub(super) is_awaiting: bool,
     pub(super) keys: u64,
-    revision: i64,
+    pub(super) revision: i64,
     has_auth: bool,
 }
 
 impl Present {
     /// Reads the cluster's state. Fails if it has no quorum, or cannot restore.
     pub(super) async fn read(client: &Client) -> Result<Self> {
-        let is_awaiting = client.restore_status(RestoreStatusRequest { id: 0 }).await.map_err(refusal)?.awaits_restore;
+        let is_awaiting = awaits_restore(client).await?;
         let header = client.status(StatusRequest {}).await.map_err(refusal)?.header.unwrap_or_default();
         let empty = Self { cluster: header.cluster_id, is_awaiting, revision: header.revision, ..Self::default() };
         if is_awaiting {
@@ -40,19 +50,38 @@ impl Present {
     }
 }
 
+/// Returns whether the cluster awaits a restore, once no other restore pauses it.
+async fn awaits_restore(client: &Client) -> Result<bool> {
+    let began = Instant::now();
+    let mut progress = None;
+    for polls in 0.. {
+        let reply = client.restore_status(RestoreStatusRequest { id: 0 }).await.map_err(refusal)?;
+        if !reply.is_paused {
+            return Ok(reply.awaits_restore);
+        }
+        if began.elapsed() > FOREIGN_PAUSE_MAX {
+            break;
+        }
+        progress.get_or_insert_with(|| Progress::endless("waiting for the pause of another restore to end"));
+        sleep(backoff(polls)).await;
+    }
+    Err(Failure::error("another restore is running, and has paused the cluster. Wait for its command, or stop it"))
+}
+
 /// The effects of a restore.
 pub(super) struct Plan<'a> {
     name: String,
     snapshot: &'a Snapshot,
     present: &'a Present,
     keeps_users: bool,
+    pause: Duration,
     pub(super) comparison: Option<Comparison>,
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(name: &str, snapshot: &'a Snapshot, present: &'a Present, args: &Args) -> Self {
+    pub(super) fn new(name: &str, snapshot: &'a Snapshot, present: &'a Present, args: &Args, pause: Duration) -> Self {
         let keeps_users = present.has_auth && !args.bool("replace-users");
-        Self { name: escape::name(redact(name).as_bytes()), snapshot, present, keeps_users, comparison: None }
+        Self { name: escape::name(redact(name).as_bytes()), snapshot, present, keeps_users, pause, comparison: None }
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
@@ -69,6 +98,12 @@ impl<'a> Plan<'a> {
         lines.extend(self.comparison.iter().flat_map(changes));
         if !present.is_awaiting {
             lines.push("Leases, prefix quotas and v2 data are replaced too, and the history is discarded.".to_owned());
+        }
+        if !self.pause.is_zero() {
+            let pause = format_duration(self.pause);
+            lines.push(format!("The cluster will serve no data for at least {pause}, so that its clients give up their locks and caches."));
+        } else if !present.is_awaiting {
+            lines.push("The cluster will serve no data for a moment, while it is saved and replaced.".to_owned());
         }
         if snapshot.detached > 0 {
             let keys = count_keys(snapshot.detached as u64);
@@ -116,6 +151,7 @@ impl Show for Plan<'_> {
         let counts = self.comparison.as_ref().map(|it| [it.deleted.count, it.reverted.count, it.created.count]);
         let [deleted, reverted, created] = counts.unwrap_or([0, 0, self.snapshot.keys]);
         let object = Object::new().raw("keys", self.snapshot.keys).raw("replaces_users", !self.keeps_users);
+        let object = object.raw("pause_seconds", self.pause.as_secs_f64());
         Some(object.raw("deleted", deleted).raw("reverted", reverted).raw("created", created).build())
     }
 }

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use quorate_core::request::KeyValue;
 use quorate_core::restore::{Chunk, Size};
 use quorate_core::store::Backup;
-use quorate_core::{LogIndex, Revision, Term};
+use quorate_core::{Blob, LogIndex, Revision, Term};
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 use quorate_storage::snapshot_file::{DiskFile, FileError};
 use tokio::sync::mpsc;
@@ -29,6 +30,8 @@ pub(super) struct Snapshot {
     pub(super) time: Option<String>,
     pub(super) has_auth: bool,
     pub(super) has_v2_auth: bool,
+    /// See [`Backup::largest`].
+    pub(super) largest: Option<(Blob, usize)>,
     /// The number of keys whose lease does not exist.
     pub(super) detached: usize,
     /// The task of a former workspace, which exits the process after a signal.
@@ -63,6 +66,7 @@ impl Snapshot {
             time: None,
             has_auth: import.auth.enabled,
             has_v2_auth: v2.auth().is_enabled(),
+            largest: backup.largest(),
             detached: backup.detached(),
             exit_on_signal: None,
             contents: Arc::new(Mutex::new((file, backup))),
@@ -74,15 +78,24 @@ impl Snapshot {
         let (contents, (sender, receiver)) = (Arc::clone(&self.contents), mpsc::channel(CHUNKS_AHEAD));
         tokio::task::spawn_blocking(move || {
             let (file, backup) = &*contents.lock().expect("a panic ends the process");
-            let failure = |error| Failure::error(format!("cannot read the backup: {error}"));
             // An error means that the receiver is gone.
-            let _ = backup.chunks(file, bytes).try_for_each(|chunk| sender.blocking_send(chunk.map_err(failure)));
+            let _ = backup.chunks(file, bytes).try_for_each(|chunk| sender.blocking_send(chunk.map_err(unreadable)));
         });
         receiver
+    }
+
+    /// Returns the key that was written last.
+    pub(super) fn last_written(&self) -> Result<Option<KeyValue>> {
+        let (file, backup) = &*self.contents.lock().expect("a panic ends the process");
+        backup.last_written(file).map_err(unreadable)
     }
 
     /// Call this once the command handles signals itself.
     pub(super) fn leave_signals_to_the_command(&self) {
         self.exit_on_signal.iter().for_each(AbortHandle::abort);
     }
+}
+
+fn unreadable(error: SnapshotError) -> Failure {
+    Failure::error(format!("cannot read the backup: {error}"))
 }

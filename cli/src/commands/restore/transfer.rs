@@ -1,172 +1,190 @@
-//! The calls of one restore. Each is safe to repeat, so the client continues at another member if one fails.
+//! Performs the I/O of a [`Restore`]: its calls, the reading of the backup, and the saving of the present state.
 
-use std::hash::{BuildHasher as _, RandomState};
+use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _};
-use quorate_api::quorate::restore::v1::{
-    AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest, Phase, RestoreResponse, RestoreStatusRequest,
-    StageRestoreRequest,
-};
-use quorate_core::format::codec;
-use quorate_core::restore::CHUNK_BYTES;
-use quorate_storage::restore::unseen_revision;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use quorate_api::quorate::restore::v1::RestoreResponse;
+use quorate_client::now;
+use quorate_core::restore::Chunk;
+use quorate_etcd::go::format_duration;
+use quorate_member::client::restore::{Action, Ending, Error, Plan, Request, Restore, Step};
+use quorate_member::status;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tonic::Status;
 
-use super::refusal;
 use super::snapshot::Snapshot;
+use super::undo_file::{Saving, UndoFile};
 use crate::client::{Client, Config};
 use crate::failure::{Failure, Result};
 use crate::progress::Progress;
 
-/// The number of chunks that are sent before the first of them is acknowledged.
-const CHUNKS_IN_FLIGHT: usize = 4;
-const _: () = assert!(CHUNKS_IN_FLIGHT as u64 <= quorate_core::restore::WINDOW);
-
-const POLL_PAUSE_FIRST: Duration = Duration::from_millis(5);
-/// The longest pause between two calls. The leader ends a restore that gets no call for 60 election timeouts.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long the members may take to check their disks and memory.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long the command waits for the end of a restore that it has not committed. The cluster also ends it by itself.
-const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// A committed restore.
-pub(super) struct Done {
-    pub(super) revision: i64,
-    pub(super) replaced_users: bool,
+/// The result of [`run`].
+pub(super) struct Finished {
+    pub(super) ending: Ending,
+    /// The reason for [`Error::Canceled`].
+    cancellation: Option<Failure>,
+    /// The file with the previous state.
+    pub(super) saved: Option<PathBuf>,
 }
 
-/// How a restore has ended.
-pub(super) enum Outcome {
-    Done(Done),
-    Unchanged,
-    Unknown,
+impl Finished {
+    /// Explains an `error` of the ending.
+    pub(super) fn failure(&mut self, error: Error) -> Failure {
+        match error {
+            Error::Call(status) => super::refusal(status.into()),
+            Error::SaveStalled => Failure::error(error).and(super::undo_file::ADVICE),
+            error => self.cancellation.take().unwrap_or_else(|| Failure::error(error)),
+        }
+    }
 }
 
-/// One restore, from its first call to its end.
-pub(super) struct Transfer {
-    client: Arc<Client>,
-    begin: BeginRestoreRequest,
-    chunk_bytes: usize,
-    /// The number of chunks that the cluster has acknowledged.
-    chunks: u64,
-    has_sent_commit: bool,
+/// One restore, with its work in progress.
+struct Transfer<'a> {
+    restore: Restore,
+    snapshot: &'a Snapshot,
+    /// It is opened for the first chunk.
+    chunks: Option<mpsc::Receiver<Result<Chunk>>>,
+    wants_chunk: bool,
+    keys_read: u64,
+    progress: Option<Progress>,
+    cancellation: Option<Failure>,
 }
 
-impl Transfer {
-    pub(super) fn new(client: Arc<Client>) -> Self {
-        let begin = BeginRestoreRequest { id: RandomState::new().hash_one(0).max(1), ..BeginRestoreRequest::default() };
-        Self { client, begin, chunk_bytes: CHUNK_BYTES, chunks: 0, has_sent_commit: false }
+/// Runs the restore `plan` to its end. It is canceled once `interrupted` returns.
+pub(super) async fn run(
+    client: &Arc<Client>,
+    snapshot: &Snapshot,
+    plan: Plan,
+    mut undo_file: Option<UndoFile>,
+    interrupted: impl Future,
+) -> Finished {
+    let mut transfer = Transfer {
+        restore: Restore::new(now(), plan),
+        snapshot,
+        chunks: None,
+        wants_chunk: false,
+        keys_read: 0,
+        progress: Some(Progress::endless("checking the members' disks and memory")),
+        cancellation: None,
+    };
+    let mut interrupted = pin!(interrupted);
+    let mut calls = FuturesUnordered::new();
+    let mut saves = None;
+    let mut saved = None;
+    loop {
+        while let Some(action) = transfer.restore.poll(now()) {
+            match action {
+                Action::Call(request) => calls.push(call(client, request)),
+                Action::ReadChunk { bytes_max } => transfer.ask_for_chunk(bytes_max),
+                Action::Announce(pause) => transfer.announce(pause, plan.saves),
+                Action::Save => saves = undo_file.take().map(|file| file.save_in_background(Arc::clone(client))),
+            }
+        }
+        if let Some(ending) = transfer.restore.ending() {
+            return Finished { ending: ending.clone(), cancellation: transfer.cancellation, saved };
+        }
+        tokio::select! {
+            Some((step, answer)) = calls.next() => {
+                let answer = answer.map_err(|error| status::Status::new(error.code().into(), error.message()));
+                transfer.restore.answered(now(), step, answer);
+            }
+            chunk = async { transfer.chunks.as_mut()?.recv().await }, if transfer.wants_chunk => transfer.chunk_read(chunk),
+            Some(report) = async { Some(saves.as_mut()?.next().await) } => match report {
+                Saving::Continues => transfer.restore.saving(now()),
+                Saving::Ended(result) => {
+                    saves = None;
+                    saved = transfer.saved(result);
+                }
+            },
+            _ = &mut interrupted, if transfer.cancellation.is_none() => transfer.cancel(Failure::interrupted("interrupted")),
+            () = sleep(transfer.restore.deadline().since(now())) => {}
+        }
+    }
+}
+
+impl Transfer<'_> {
+    fn ask_for_chunk(&mut self, bytes_max: usize) {
+        if self.chunks.is_none() {
+            self.chunks = Some(self.snapshot.chunks(bytes_max));
+            self.show(|snapshot| Progress::counting(snapshot.keys, "keys uploaded"));
+        }
+        self.wants_chunk = true;
     }
 
-    /// Begins the restore, and waits until the members have accepted its size. This ends any other restore. If
-    /// `was_awaiting`, the cluster must still await a restore, because the user has not agreed to lose any data.
-    pub(super) async fn begin(&mut self, snapshot: &Snapshot, was_awaiting: bool) -> Result<()> {
-        let _progress = Progress::endless("checking the members' disks and memory");
-        (self.begin.bytes, self.begin.index_bytes) = (snapshot.size.bytes, snapshot.size.index_bytes);
-        let (began, mut pause) = (Instant::now(), POLL_PAUSE_FIRST);
-        loop {
-            let reply = self.client.begin_restore(self.begin).await.map_err(refusal)?;
-            if was_awaiting && !reply.awaits_restore {
-                return Err(Failure::error("another restore has just given the cluster its data"));
+    fn chunk_read(&mut self, chunk: Option<Result<Chunk>>) {
+        self.wants_chunk = false;
+        match chunk.transpose() {
+            Ok(chunk) => {
+                self.keys_read += chunk.as_ref().map_or(0, |chunk| chunk.keys.len() as u64);
+                self.progress.iter().for_each(|progress| progress.set(self.keys_read));
+                self.restore.chunk_read(now(), chunk);
             }
-            if reply.phase() != Phase::Checking {
-                self.chunk_bytes = usize::try_from(reply.chunk_bytes_max).unwrap_or(usize::MAX).min(CHUNK_BYTES);
-                return expect(Phase::Staging, reply).map(drop);
-            }
-            if began.elapsed() > CHECK_TIMEOUT {
-                return Err(Failure::error("the members have not finished checking their disks and memory"));
-            }
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(2 * pause);
+            Err(failure) => self.cancel(failure),
         }
     }
 
-    /// Sends the backup. The cluster stores it beside its data.
-    pub(super) async fn upload(&mut self, snapshot: &Snapshot) -> Result<()> {
-        let progress = Progress::counting(snapshot.keys, "keys uploaded");
-        let (client, id) = (&self.client, self.begin.id);
-        let chunks = ReceiverStream::new(snapshot.chunks(self.chunk_bytes)).enumerate();
-        let calls = chunks.map(|(sequence, chunk)| async move {
-            let chunk = chunk?;
-            let request = StageRestoreRequest { id, sequence: sequence as u64, chunk: codec::encode(&chunk).0 };
-            let reply = client.stage_restore(request).await.map_err(refusal)?;
-            expect(Phase::Staging, reply).map(|_| chunk.keys.len() as u64)
-        });
-        let (mut calls, mut keys) = (calls.buffered(CHUNKS_IN_FLIGHT), 0);
-        while let Some(sent) = calls.try_next().await? {
-            self.chunks += 1;
-            keys += sent;
-            progress.set(keys);
+    fn announce(&mut self, pause: Duration, saves: bool) {
+        self.progress = None;
+        if !pause.is_zero() {
+            eprintln!("Pausing the cluster for {}.", format_duration(pause));
         }
-        Ok(())
+        // The download shows its own progress.
+        if !saves {
+            self.show_pause();
+        }
     }
 
-    /// Keeps the leader from ending the restore, until the result is dropped.
-    pub(super) fn keep_alive(&self) -> JoinSet<()> {
-        let (client, begin, mut task) = (Arc::clone(&self.client), self.begin, JoinSet::new());
-        task.spawn(async move {
-            loop {
-                sleep(PAUSE_MAX).await;
-                // If the restore has ended, the commit reports why.
-                let _ = client.begin_restore(begin).await;
+    fn saved(&mut self, result: Result<PathBuf>) -> Option<PathBuf> {
+        match result {
+            Ok(path) => {
+                self.restore.saved();
+                self.show_pause();
+                Some(path)
             }
-        });
-        task
-    }
-
-    /// Replaces the cluster's data with the uploaded backup.
-    pub(super) async fn commit(&mut self, snapshot: &Snapshot, replaces_users: bool) -> Result<Done> {
-        let _progress = Progress::endless("switching to the restored data");
-        let revision = unseen_revision(snapshot.newest).0;
-        let request = CommitRestoreRequest { id: self.begin.id, chunks: self.chunks, revision, replaces_users };
-        self.has_sent_commit = true;
-        expect(Phase::Done, self.client.commit_restore(request).await.map_err(refusal)?).map(Done::from)
-    }
-
-    /// Aborts the restore unless it has been committed. A commit that is still in flight then has no effect.
-    pub(super) async fn end(&self) -> Outcome {
-        let id = self.begin.id;
-        let abort = self.client.abort_restore(AbortRestoreRequest { id });
-        if !self.has_sent_commit {
-            let _ = timeout(ABORT_TIMEOUT, abort).await;
-            return Outcome::Unchanged;
-        }
-        let reply = match abort.await {
-            // The commit may have replaced this user. Asking for the status needs no login.
-            Err(_) => self.without_login().restore_status(RestoreStatusRequest { id }).await,
-            reply => reply,
-        };
-        match reply.map(|reply| (reply.phase(), reply)) {
-            Ok((Phase::Done, reply)) => Outcome::Done(reply.into()),
-            Ok((Phase::Failed, _)) => Outcome::Unchanged,
-            _ => Outcome::Unknown,
+            Err(failure) => {
+                self.cancel(failure);
+                None
+            }
         }
     }
 
-    fn without_login(&self) -> Client {
-        let config = Config { user: None, token: None, ..self.client.config().clone() };
-        Client::create(config).expect("the endpoints are those of a client").silent()
+    fn cancel(&mut self, failure: Failure) {
+        self.cancellation.get_or_insert(failure);
+        self.restore.cancel(now());
+        self.show(|_| Progress::endless("ending the restore"));
+    }
+
+    fn show_pause(&mut self) {
+        self.show(|_| Progress::endless("the cluster is paused"));
+    }
+
+    /// Erases the previous progress before it shows the next.
+    fn show(&mut self, progress: impl FnOnce(&Snapshot) -> Progress) {
+        self.progress = None;
+        self.progress = Some(progress(self.snapshot));
     }
 }
 
-impl From<RestoreResponse> for Done {
-    fn from(reply: RestoreResponse) -> Self {
-        Self { revision: reply.revision, replaced_users: reply.replaced_users }
-    }
+async fn call(client: &Client, request: Request) -> (Step, std::result::Result<RestoreResponse, Status>) {
+    let step = request.step();
+    let answer = match request {
+        Request::Check(request) => client.check_restore(request).await,
+        Request::Begin(request) => client.begin_restore(request).await,
+        Request::Stage(request) => client.stage_restore(request).await,
+        Request::Pause(request) => client.pause_restore(request).await,
+        Request::Commit(request) => client.commit_restore(request).await,
+        Request::Abort(request) => client.abort_restore(request).await,
+        Request::Status(request) => without_login(client).restore_status(request).await,
+    };
+    (step, answer)
 }
 
-/// Fails unless the restore is in `phase`.
-fn expect(phase: Phase, reply: RestoreResponse) -> Result<RestoreResponse> {
-    match reply.phase() {
-        found if found == phase => Ok(reply),
-        Phase::Failed => Err(Failure::error(format!("the restore has failed: {}", reply.reason))),
-        _ => Err(Failure::error(
-            "the cluster does not know this restore. Check that all endpoints belong to one cluster",
-        )),
-    }
+fn without_login(client: &Client) -> Client {
+    let config = Config { user: None, token: None, ..client.config().clone() };
+    Client::create(config).expect("the endpoints are those of a client").silent()
 }

@@ -64,6 +64,11 @@ fn a_killed_command_leaves_the_old_data_or_the_new_and_can_be_repeated() {
         thread::sleep(Duration::from_millis(delay_ms));
         restore.kill().unwrap();
         restore.wait().unwrap();
+        let killed = Instant::now();
+        while !home.command("get a").output().unwrap().status.success() {
+            assert!(killed.elapsed() < Duration::from_secs(15), "the pause does not end");
+            thread::sleep(Duration::from_millis(200));
+        }
         // One read sees one state, even if a commit is still in flight.
         let all = home.stdout("get a { --print-value-only");
         let values = Vec::from_iter(all.lines());

@@ -83,6 +83,22 @@ impl Backup {
         self.detached
     }
 
+    /// Returns the key that needs the largest chunk, and an upper bound on the size of that chunk.
+    #[must_use]
+    pub fn largest(&self) -> Option<(Blob, usize)> {
+        let sizes = self.keys_without_values().map(|(kv, rev)| (encoded_len(&kv, rev), kv.key));
+        sizes.max_by_key(|(bytes, _)| *bytes).map(|(bytes, key)| (key, bytes))
+    }
+
+    /// Returns the key that was written last. `history` must be the one that was read.
+    ///
+    /// # Errors
+    /// Any error from `history`.
+    pub fn last_written<H: History>(&self, history: &H) -> Result<Option<KeyValue>, H::Error> {
+        let last = self.keys_without_values().max_by_key(|(kv, _)| kv.mod_revision);
+        last.map(|(kv, rev)| read_value(history, kv, rev)).transpose()
+    }
+
     /// Returns the chunks in order. Each has at most about `bytes`, unless it has a single key or item. `history` must be
     /// the one that was read. The chunks after an error are invalid.
     pub fn chunks<'a, H: History>(

@@ -106,6 +106,8 @@ impl Builder<'_> {
         }
         // A watcher that is up to date waits for the next revision, so that one must be compacted too.
         let revision = lowest.max(view.revision.next().next()).max(stage.newest.next());
+        // The commits of release 0.5.0, which have no pause, must keep their effect.
+        let lowest_v2_index = if view.restore.is_paused() { u64::try_from(lowest.0).unwrap_or(0) } else { 0 };
 
         self.writes.extend(row_keys.into_iter().map(rows::remove));
         if replaced_users {
@@ -113,7 +115,7 @@ impl Builder<'_> {
         }
         self.replace_leases(&leases);
         self.writes.push(rows::write(rows::quotas(), codec::encode(&quotas)));
-        Arc::make_mut(&mut self.store.view.v2).replace(v2, replaces_users, &mut self.writes);
+        Arc::make_mut(&mut self.store.view.v2).replace(v2, lowest_v2_index, replaces_users, &mut self.writes);
         for alarm in Vec::from_iter(self.store.view.alarms().filter(|alarm| alarm.kind == AlarmKind::NoSpace)) {
             self.clear_alarm(alarm);
         }

@@ -105,7 +105,19 @@ impl Connection {
     where
         R: Message + Default,
     {
-        let request = Bytes::from(request.encode_to_vec());
+        self.ask_encoded(path, request.encode_to_vec().into(), timeout).await
+    }
+
+    /// Does what [`Connection::ask`] does, for a request that is already encoded.
+    pub(crate) async fn ask_encoded<R>(
+        &self,
+        path: &'static str,
+        request: Bytes,
+        timeout: Duration,
+    ) -> anyhow::Result<R>
+    where
+        R: Message + Default,
+    {
         let call = async {
             match self.call(path, request.clone()).await {
                 Err(status) if is_stale_token(status.message()) => self.call(path, request).await,

@@ -5,16 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use prost::Message;
-use quorate_api::quorate::restore::v1::{
-    BeginRestoreRequest, CommitRestoreRequest, Phase, RestoreResponse, RestoreStatusRequest, StageRestoreRequest,
-};
-use quorate_core::format::codec;
+use prost::Message as _;
+use quorate_api::quorate::restore::v1::{Phase, RestoreResponse};
 use quorate_core::request::{KeyRange, Lease, RangeRequest};
-use quorate_core::restore::{Chunk, Item};
-use quorate_core::{Revision, Ttl};
+use quorate_core::restore::{Chunk, Item, Size, restored_lease};
+use quorate_core::{Instant, Revision, Ttl};
 use quorate_jepsen::history::{Backup, Op, Response};
 use quorate_jepsen::wire;
+use quorate_member::client::restore::{self, Action, Ending, Pause, Plan, Request};
+use quorate_member::status::{Code, Status};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -24,24 +23,19 @@ use crate::run::cluster::Cluster;
 use crate::run::connection::Connection;
 use crate::run::nemesis::RECOVERY_MAX;
 
-const BEGIN: &str = "/quorate.restore.v1.Restore/BeginRestore";
-const STAGE: &str = "/quorate.restore.v1.Restore/StageRestore";
-const COMMIT: &str = "/quorate.restore.v1.Restore/CommitRestore";
-const STATUS: &str = "/quorate.restore.v1.Restore/RestoreStatus";
-
 /// The keys of one chunk. They are few, so that a small store has many chunks.
 const CHUNK_KEYS: usize = 20;
 /// The TTL of the restored leases.
 const TTL: Ttl = Ttl(3);
 /// More bytes than a key or a lease of any workload needs in the store, or in its index.
 const ITEM_BYTES_MAX: u64 = 4_096;
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The longest pause. It is short, so that clients are still active when the data changes.
+const PAUSE_MILLIS_MAX: u64 = 500;
 
 /// The calls of one restore.
 struct Restore<'a> {
     operator: &'a mut Client,
     members: Vec<Connection>,
-    id: u64,
     /// The number of calls after which members are killed. `None` kills them during the commit.
     calls_before_kill: Option<u64>,
     kill: &'a Notify,
@@ -65,11 +59,24 @@ pub(super) async fn inflict(
     };
     let calls_before_kill = rng.chance(1, 3).then(|| rng.below(2 + (backup.keys.len() / CHUNK_KEYS) as u64));
     let (delay, down) = (Duration::from_micros(rng.below(10_000)), Duration::from_millis(rng.below(1_000)));
-    // `quoratectl` asks for a far higher revision. Without that, the cluster takes the lowest one that is safe.
-    let revision_min = if rng.chance(1, 2) { Revision(revision.0 + (1 << 32)) } else { Revision(0) };
-    let (id, members) = (rng.next_u64().max(1), numbers.iter().map(|&number| cluster.connection(number)).collect());
+    // `quoratectl` may ask for a far higher revision. Without that, the cluster takes the lowest one that is safe.
+    let lowest_revision = if rng.chance(1, 2) { Revision(revision.0 + (1 << 32)) } else { Revision(0) };
+    let pause = Duration::from_millis(rng.below(PAUSE_MILLIS_MAX));
+    let bytes = ITEM_BYTES_MAX * (1 + backup.keys.len() + backup.leases.len()) as u64;
+    let plan = Plan {
+        id: rng.next_u64().max(1),
+        size: Size { bytes, index_bytes: bytes },
+        only_checks: false,
+        needs_awaiting: false,
+        lowest_revision,
+        replaces_users: false,
+        saves: false,
+        pause: Pause::fixed(pause),
+        call_timeout: RECOVERY_MAX,
+    };
+    let members = numbers.iter().map(|&number| cluster.connection(number)).collect();
 
-    let restore = Restore { operator, members, id, calls_before_kill, kill: &kill }.run(backup, revision_min);
+    let restore = Restore { operator, members, calls_before_kill, kill: &kill }.run(backup, plan);
     let restore = async { timeout(RECOVERY_MAX, restore).await.context("restoring")? };
     let crash = async {
         kill.notified().await;
@@ -84,63 +91,68 @@ pub(super) async fn inflict(
 }
 
 /// Returns all keys with their leases, and their revision. The checker verifies this read like any other.
-async fn read_backup(operator: &mut Client) -> (Arc<Backup>, Revision) {
+async fn read_backup(operator: &mut Client) -> (Backup, Revision) {
     loop {
         if let Ok(Response::Range(all)) =
             operator.execute(Op::Range(RangeRequest::new(KeyRange::From("\0".into())))).await
         {
             let leases = BTreeSet::from_iter(all.kvs.iter().filter_map(|kv| kv.lease));
             let leases = leases.into_iter().map(|id| Lease { id, ttl: TTL }).collect();
-            return (Arc::new(Backup { keys: all.kvs, leases }), all.revision);
+            return (Backup { keys: all.kvs, leases }, all.revision);
         }
     }
 }
 
 impl Restore<'_> {
-    /// Transfers and commits `backup`, and returns the new revision.
-    async fn run(mut self, backup: Arc<Backup>, revision_min: Revision) -> anyhow::Result<Revision> {
-        let (id, bytes) = (self.id, ITEM_BYTES_MAX * (1 + backup.keys.len() + backup.leases.len()) as u64);
-        let mut reply = self.call(BEGIN, BeginRestoreRequest { id, bytes, index_bytes: bytes }).await?;
-        while reply.phase() == Phase::Checking {
-            sleep(RETRY_PAUSE).await;
-            reply = self.call(STATUS, RestoreStatusRequest { id }).await?;
-        }
-
+    /// Transfers and commits `backup`, and returns the new revision. No fault of this test justifies a failed restore.
+    async fn run(mut self, backup: Backup, plan: Plan) -> anyhow::Result<Revision> {
         let keys = backup.keys.chunks(CHUNK_KEYS).map(|keys| Chunk { keys: keys.to_vec(), items: Vec::new() });
         let leases = Chunk { keys: Vec::new(), items: backup.leases.iter().copied().map(Item::Lease).collect() };
-        let mut chunks = 0;
-        for chunk in keys.chain([leases]) {
-            self.call(STAGE, StageRestoreRequest { id, sequence: chunks, chunk: codec::encode(&chunk).0 }).await?;
-            chunks += 1;
-        }
-
-        // Only the commit changes what clients see.
-        let (op, recorder) = (Op::Restore(backup), Arc::clone(&self.operator.recorder));
-        let (invoked, operation) =
-            (recorder.now(), recorder.invoke(self.operator.number, wire::path(&op), wire::encode(&op)));
-        self.kill.notify_one();
-        let commit = CommitRestoreRequest { id, chunks, revision: revision_min.0, replaces_users: false };
-        let reply = self.call(COMMIT, commit).await?;
-        anyhow::ensure!(reply.phase() == Phase::Done, "the commit of a complete backup leaves it {:?}", reply.phase());
+        let mut chunks = keys.chain([leases]);
+        let recorder = Arc::clone(&self.operator.recorder);
+        let began = tokio::time::Instant::now();
+        let now = || Instant(0) + began.elapsed();
+        let mut restore = restore::Restore::new(now(), plan);
+        let mut commit = None;
+        let ending = loop {
+            match restore.poll(now()) {
+                Some(Action::Call(request)) => {
+                    // Only the commit changes what clients see.
+                    if matches!(request, Request::Commit(_)) && commit.is_none() {
+                        let op = Op::Restore(Arc::new(backup.with_leases(|lease| restored_lease(plan.id, lease))));
+                        let invoked = recorder.now();
+                        commit =
+                            Some((invoked, recorder.invoke(self.operator.number, wire::path(&op), wire::encode(&op))));
+                        self.kill.notify_one();
+                    }
+                    let answer = self.call(&request).await;
+                    restore.answered(now(), request.step(), answer);
+                }
+                Some(Action::ReadChunk { .. }) => restore.chunk_read(now(), chunks.next()),
+                Some(Action::Announce(_) | Action::Save) => {}
+                None => match restore.ending() {
+                    Some(ending) => break ending,
+                    None => sleep(restore.deadline().since(now())).await,
+                },
+            }
+        };
+        let (&Ending::Done { revision, .. }, Some((invoked, operation))) = (ending, commit) else {
+            bail!("the restore has ended with {ending:?}")
+        };
+        let reply = RestoreResponse { phase: Phase::Done.into(), revision: revision.0, ..RestoreResponse::default() };
         recorder.end(invoked, Event::Answer { operation, reply: reply.encode_to_vec().into() });
-        Ok(Revision(reply.revision))
+        Ok(revision)
     }
 
-    /// Repeats a call on random members until one of them replies. No fault of this test justifies a failed restore.
-    async fn call(&mut self, path: &'static str, request: impl Message + Clone) -> anyhow::Result<RestoreResponse> {
+    /// Makes one attempt at a call, on a random member.
+    async fn call(&mut self, request: &Request) -> Result<RestoreResponse, Status> {
         if self.calls_before_kill == Some(0) {
             self.kill.notify_one();
         }
         self.calls_before_kill = self.calls_before_kill.and_then(|calls| calls.checked_sub(1));
-        loop {
-            let member = &self.members[usize::try_from(self.operator.rng.below(self.members.len() as u64))?];
-            match member.ask::<RestoreResponse>(path, request.clone(), TIMEOUT).await {
-                Ok(reply) if matches!(reply.phase(), Phase::Unknown | Phase::Failed) => {
-                    bail!("{path} returned {reply:?}")
-                }
-                Ok(reply) => return Ok(reply),
-                Err(_) => sleep(RETRY_PAUSE).await,
-            }
-        }
+        let position = usize::try_from(self.operator.rng.below(self.members.len() as u64)).expect("few members");
+        let (rpc, message) = request.encode();
+        let reply = self.members[position].ask_encoded(rpc.path(), message, TIMEOUT).await;
+        reply.map_err(|error| Status::new(Code::Unavailable, error.to_string()))
     }
 }

@@ -11,6 +11,16 @@ pub struct BeginRestoreRequest {
     #[prost(uint64, tag = "3")]
     pub index_bytes: u64,
 }
+/// The fields are those of BeginRestoreRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRestoreRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub index_bytes: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StageRestoreRequest {
     #[prost(uint64, tag = "1")]
@@ -23,13 +33,18 @@ pub struct StageRestoreRequest {
     pub chunk: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PauseRestoreRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitRestoreRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// The number of chunks in the backup.
     #[prost(uint64, tag = "2")]
     pub chunks: u64,
-    /// The lowest revision at which the cluster may continue.
+    /// The lowest revision, and the lowest index of the v2 API, at which the cluster may continue.
     #[prost(int64, tag = "3")]
     pub revision: i64,
     /// Whether the backup's users replace the present ones even if authentication is enabled.
@@ -72,6 +87,18 @@ pub struct RestoreResponse {
     /// The largest chunk that this member receives.
     #[prost(uint64, tag = "8")]
     pub chunk_bytes_max: u64,
+    /// If STAGING or PAUSED, whether any client holds a lease or a watch.
+    #[prost(bool, tag = "9")]
+    pub has_sessions: bool,
+    /// The revision at which the latest restore has replaced the data, or 0.
+    #[prost(int64, tag = "10")]
+    pub restored_revision: i64,
+    /// Whether any restore has paused the cluster.
+    #[prost(bool, tag = "11")]
+    pub is_paused: bool,
+    /// The distinct TTLs of the leases, in seconds, up to a minute. Replies to StageRestore omit them.
+    #[prost(int64, repeated, tag = "12")]
+    pub lease_ttls: ::prost::alloc::vec::Vec<i64>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -86,6 +113,8 @@ pub enum Phase {
     Done = 3,
     /// The restore has ended without changing the data.
     Failed = 4,
+    /// The cluster serves no data, and accepts the commit.
+    Paused = 5,
 }
 impl Phase {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -99,6 +128,7 @@ impl Phase {
             Self::Staging => "STAGING",
             Self::Done => "DONE",
             Self::Failed => "FAILED",
+            Self::Paused => "PAUSED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -109,6 +139,7 @@ impl Phase {
             "STAGING" => Some(Self::Staging),
             "DONE" => Some(Self::Done),
             "FAILED" => Some(Self::Failed),
+            "PAUSED" => Some(Self::Paused),
             _ => None,
         }
     }
@@ -232,6 +263,31 @@ pub mod restore_client {
                 .insert(GrpcMethod::new("quorate.restore.v1.Restore", "BeginRestore"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes the checks of BeginRestore. If another restore is in progress, it has no effect and returns UNKNOWN.
+        pub async fn check_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.restore.v1.Restore/CheckRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.restore.v1.Restore", "CheckRestore"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Stores a chunk beside the present data.
         pub async fn stage_restore(
             &mut self,
@@ -257,7 +313,32 @@ pub mod restore_client {
                 .insert(GrpcMethod::new("quorate.restore.v1.Restore", "StageRestore"));
             self.inner.unary(req, path, codec).await
         }
-        /// Replaces the data atomically.
+        /// Pauses the cluster. The restore fails unless this call is repeated within ten seconds.
+        pub async fn pause_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PauseRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.restore.v1.Restore/PauseRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.restore.v1.Restore", "PauseRestore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces the data of the paused cluster atomically.
         pub async fn commit_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRestoreRequest>,
@@ -354,12 +435,22 @@ pub mod restore_server {
             &self,
             request: tonic::Request<super::BeginRestoreRequest>,
         ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
+        /// Makes the checks of BeginRestore. If another restore is in progress, it has no effect and returns UNKNOWN.
+        async fn check_restore(
+            &self,
+            request: tonic::Request<super::CheckRestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
         /// Stores a chunk beside the present data.
         async fn stage_restore(
             &self,
             request: tonic::Request<super::StageRestoreRequest>,
         ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
-        /// Replaces the data atomically.
+        /// Pauses the cluster. The restore fails unless this call is repeated within ten seconds.
+        async fn pause_restore(
+            &self,
+            request: tonic::Request<super::PauseRestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
+        /// Replaces the data of the paused cluster atomically.
         async fn commit_restore(
             &self,
             request: tonic::Request<super::CommitRestoreRequest>,
@@ -497,6 +588,51 @@ pub mod restore_server {
                     };
                     Box::pin(fut)
                 }
+                "/quorate.restore.v1.Restore/CheckRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckRestoreSvc<T: Restore>(pub Arc<T>);
+                    impl<
+                        T: Restore,
+                    > tonic::server::UnaryService<super::CheckRestoreRequest>
+                    for CheckRestoreSvc<T> {
+                        type Response = super::RestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Restore>::check_restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckRestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/quorate.restore.v1.Restore/StageRestore" => {
                     #[allow(non_camel_case_types)]
                     struct StageRestoreSvc<T: Restore>(pub Arc<T>);
@@ -527,6 +663,51 @@ pub mod restore_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StageRestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.restore.v1.Restore/PauseRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct PauseRestoreSvc<T: Restore>(pub Arc<T>);
+                    impl<
+                        T: Restore,
+                    > tonic::server::UnaryService<super::PauseRestoreRequest>
+                    for PauseRestoreSvc<T> {
+                        type Response = super::RestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PauseRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Restore>::pause_restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PauseRestoreSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

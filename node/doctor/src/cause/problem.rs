@@ -21,6 +21,7 @@ pub enum Problem {
     NoCommit,
     PutsRefused,
     AwaitsRestore,
+    PausedForRestore,
     LoginTimedOut,
     Starting,
     AwaitingMembers(String),
@@ -59,6 +60,7 @@ const WRITE_FAILURES: &[(&[&str], Problem)] = &[
     (&["writes do not commit"], Problem::NoCommit),
     (&["puts are refused"], Problem::PutsRefused),
     (&["awaits a restore"], Problem::AwaitsRestore),
+    (&["paused for a restore"], Problem::PausedForRestore),
 ];
 
 impl Problem {
@@ -145,6 +147,11 @@ impl From<Problem> for Cause {
                 kind::AWAITS_RESTORE,
                 "awaits a restore, and serves no keys until then",
                 "run quoratectl restore with a backup file or the archive's URL",
+            ),
+            Problem::PausedForRestore => Self::new(
+                kind::PAUSED_FOR_RESTORE,
+                "is paused for a restore, and serves no keys until that ends",
+                "wait; if the restore's command has died, the pause ends by itself within 15 seconds",
             ),
             Problem::NoLeader => Self::new(
                 kind::NO_LEADER,

@@ -2,6 +2,7 @@
 
 use std::mem::take;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_core::request::KeyValue;
 use quorate_core::rows::Rows;
@@ -27,6 +28,16 @@ impl<B: Backends> Applier<B> {
         self.delete_bytes_max = limits.small_bytes;
         self.revision_limits = limits;
         self.hub.limit_revisions(limits);
+    }
+
+    /// Returns the counter in which the caller keeps the number of open v2 watches, because the hub does not serve those.
+    #[must_use]
+    pub fn v2_watches(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.v2_watches)
+    }
+
+    pub(super) fn has_watchers(&self) -> bool {
+        self.hub.counts().watchers > 0 || self.v2_watches.load(Ordering::Relaxed) > 0
     }
 
     /// Moves the events of `batch`, which has just been published, to the hub.

@@ -84,7 +84,7 @@ impl Report {
     #[must_use]
     pub fn of_status(code: Code, message: &str) -> Self {
         let is_timeout = matches!(code, Code::Unknown | Code::Cancelled | Code::DeadlineExceeded);
-        let is_answer = !is_timeout && Outcome::of_status(code, message) == Outcome::Rejected;
+        let is_answer = !is_timeout && matches!(Outcome::of_status(code, message), Outcome::Rejected | Outcome::Paused);
         if is_answer { Self::Current } else { Self::Unavailable }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_core::Instant;
 use quorate_core::error::Error;
 use quorate_core::reach;
+use quorate_core::restore::PAUSED;
 
 use super::backoff;
 use crate::status::Code;
@@ -53,6 +54,8 @@ pub enum Outcome {
     Unknown,
     /// The error is the cluster's answer, so another endpoint would return it too.
     Rejected,
+    /// The request was not executed, because a restore has paused the whole cluster.
+    Paused,
 }
 
 impl Outcome {
@@ -62,6 +65,8 @@ impl Outcome {
         // The code of a learner's refusal depends on etcd's version.
         if message == UNREACHABLE || message == Error::NotSupportedForLearner.to_string() {
             Self::NotExecuted
+        } else if message == PAUSED {
+            Self::Paused
         } else if code == Code::Unavailable {
             Self::Unknown
         } else {
@@ -95,7 +100,9 @@ impl Call {
     pub fn failed(&mut self, outcome: Outcome) -> Option<Duration> {
         match (outcome, self.kind) {
             (Outcome::Rejected, _) | (Outcome::Unknown, Kind::Write) => None,
-            (Outcome::NotExecuted | Outcome::Unknown, _) => {
+            // The caller has made this request for the data from before the restore.
+            (Outcome::Paused, Kind::Write | Kind::Read) => None,
+            (Outcome::NotExecuted | Outcome::Unknown | Outcome::Paused, _) => {
                 reach!(WriteRepeated if self.kind == Kind::Write);
                 let pause = backoff(self.failures);
                 self.failures = self.failures.saturating_add(1);

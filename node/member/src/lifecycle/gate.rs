@@ -1,6 +1,7 @@
 //! Decides how a member treats connections, calls and streams in each lifecycle phase.
 
 use quorate_core::error::Error;
+use quorate_core::{Revision, restore};
 
 use crate::client::UNREACHABLE;
 use crate::status::{Code, Status};
@@ -37,6 +38,23 @@ pub(super) enum Leadership {
     Lost,
 }
 
+/// The part of the applied state that concerns restores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Restores {
+    is_awaited: bool,
+    is_paused: bool,
+    /// The revision of the latest restore.
+    revision: Option<Revision>,
+}
+
+impl Restores {
+    pub(super) const NONE: Self = Self { is_awaited: false, is_paused: false, revision: None };
+
+    pub(super) fn of(state: &restore::State) -> Self {
+        Self { is_awaited: state.is_awaited(), is_paused: state.is_paused(), revision: state.revision() }
+    }
+}
+
 /// What to do with a call that has arrived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
@@ -71,7 +89,7 @@ pub struct Gate {
     /// The member was told to stop.
     pub(super) is_stopping: bool,
     pub(super) pauses_ports: bool,
-    pub(super) awaits_restore: bool,
+    pub(super) restores: Restores,
 }
 
 impl Gate {
@@ -84,13 +102,19 @@ impl Gate {
     /// Whether health checks may report that the member is ready for clients.
     #[must_use]
     pub fn is_healthy(self) -> bool {
-        self.phase == Phase::Serving && !self.is_diverged && !self.is_removed && !self.awaits_restore
+        self.phase == Phase::Serving && !self.is_diverged && !self.is_removed && !self.withholds_data()
     }
 
-    /// Whether the cluster awaits a restore. The member then serves only the calls that need no data.
+    /// Whether the cluster awaits a restore.
     #[must_use]
     pub fn awaits_restore(self) -> bool {
-        self.awaits_restore
+        self.restores.is_awaited
+    }
+
+    /// Whether the cluster awaits a restore, or is paused for one. The member then serves only the calls that need no data.
+    #[must_use]
+    pub fn withholds_data(self) -> bool {
+        self.restores.is_awaited || self.restores.is_paused
     }
 
     /// Whether the member's state is wrong or lost.
@@ -185,8 +209,19 @@ impl Gate {
         if (self.is_removed || self.has_left()) && kind == StreamKind::Endless {
             return Some(Error::Stopped);
         }
+        if self.restores.is_paused && kind == StreamKind::Endless {
+            return Some(Error::PausedForRestore);
+        }
         let is_leaderless = self.phase != Phase::Starting && self.leadership == Leadership::Lost;
         (wants_leader && is_leaderless).then_some(Error::NoLeader)
+    }
+
+    /// The [interruption](Self::interruption) of a stream that was opened when the gate was `opened`. A member that lags
+    /// may never see the pause of a restore, so the restore itself also ends the stream.
+    #[must_use]
+    pub fn interruption_since(self, opened: Self, kind: StreamKind, wants_leader: bool) -> Option<Error> {
+        let was_restored = self.restores.revision != opened.restores.revision && kind == StreamKind::Endless;
+        self.interruption(kind, wants_leader).or(was_restored.then_some(Error::PausedForRestore))
     }
 }
 
@@ -209,6 +244,14 @@ mod tests {
         assert_eq!(SERVING.check_in_service(), Ok(()));
         let status = Gate { is_removed: true, ..SERVING }.check_in_service().unwrap_err();
         assert_eq!(Outcome::of_status(status.code, &status.message), Outcome::NotExecuted);
+    }
+
+    #[test]
+    fn a_restore_ends_the_endless_streams_of_a_member_that_has_missed_its_pause() {
+        let restored = Gate { restores: Restores { revision: Some(Revision(9)), ..Restores::NONE }, ..SERVING };
+        assert_eq!(restored.interruption_since(SERVING, StreamKind::Endless, false), Some(Error::PausedForRestore));
+        assert_eq!(restored.interruption_since(SERVING, StreamKind::Finite, false), None);
+        assert_eq!(restored.interruption_since(restored, StreamKind::Endless, false), None);
     }
 
     #[test]

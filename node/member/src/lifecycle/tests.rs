@@ -24,7 +24,7 @@ pub(crate) const SERVING: Gate = Gate {
     is_aside: false,
     is_stopping: false,
     pauses_ports: false,
-    awaits_restore: false,
+    restores: Restores::NONE,
 };
 
 /// The only voter of a cluster, with a disk that takes no time.

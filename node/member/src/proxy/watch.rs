@@ -11,6 +11,7 @@
 //! - Creations are answered in the order of their requests, and only a member decides whether one is allowed.
 //! - A watcher gets only events that a member has sent for the client's own token.
 //! - The failure of a member ends no client's stream, unless the client's token is no longer accepted.
+//! - The pause of a restore ends all streams.
 
 mod client;
 mod creation;
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
+use quorate_core::error::Error;
 
 use self::client::Client;
 use self::creation::ProbeId;
@@ -219,12 +221,7 @@ impl Watches {
             Input::Close(client) => self.remove_client(client),
             Input::Accepted(upstream) => self.monitor_accepted(upstream),
             Input::Response(upstream, response) => self.response(upstream, response),
-            Input::Ended(upstream, status) => match self.upstreams.remove(&upstream) {
-                Some(Purpose::Feed(feed)) => self.feed_ended(feed, status),
-                Some(Purpose::Probe(probe)) => self.probe_ended(probe, status),
-                Some(Purpose::LeaderMonitor) => self.monitor_failed(Some(&status)),
-                None => {}
-            },
+            Input::Ended(upstream, status) => self.ended(upstream, status),
             Input::Wake => self.wake(),
         }
         out.append(&mut self.out);
@@ -251,6 +248,24 @@ impl Watches {
             Purpose::Feed(feed) => self.feed_response(feed, response),
             Purpose::Probe(probe) => self.probe_answered(probe, response),
             Purpose::LeaderMonitor => {}
+        }
+    }
+
+    fn ended(&mut self, upstream: UpstreamId, status: Status) {
+        match self.upstreams.remove(&upstream) {
+            // Some clients ignore a canceled watcher, but all of them notice the end of their stream.
+            Some(purpose) if status == Error::PausedForRestore.into() => {
+                for client in Vec::from_iter(self.clients.keys().copied()) {
+                    self.end_client(client, status.clone());
+                }
+                if matches!(purpose, Purpose::LeaderMonitor) {
+                    self.monitor_paused();
+                }
+            }
+            Some(Purpose::Feed(feed)) => self.feed_ended(feed, status),
+            Some(Purpose::Probe(probe)) => self.probe_ended(probe, status),
+            Some(Purpose::LeaderMonitor) => self.monitor_failed(Some(&status)),
+            None => {}
         }
     }
 

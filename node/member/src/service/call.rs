@@ -185,7 +185,13 @@ impl<M: Method> MethodCall<M> {
         if let io::Event::Answered(Err(status)) = event {
             return Err(status);
         }
-        self.admit(state, author)?;
+        match self.admit(state, author) {
+            // This member may be behind. No call may be refused after the restore has returned.
+            Err(Error::PausedForRestore) if matches!(event, io::Event::Received) => {
+                return Ok(io::Step::Request(Request::ReadIndex));
+            }
+            admitted => admitted?,
+        }
         match (event, self.request.overrun(state.view)) {
             // This member may be behind, and history may have been compacted since. Without a read index, a member that
             // has just started would raise an alarm that stops all writes.

@@ -52,7 +52,7 @@ impl Method for pb::StatusRequest {
     }
 }
 
-/// The errors of this member as text: no leader, an awaited restore, and the alarms that are on.
+/// The errors of this member as text: no leader, an awaited restore or a pause, and the alarms that are on.
 fn errors(state: &ServerState<'_>) -> Vec<String> {
     let leaderless = state.status.raft.leader.is_none().then(|| Error::NoLeader.to_string());
     let alarms = alarms(state.view.alarms());

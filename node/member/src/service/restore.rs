@@ -1,15 +1,15 @@
 //! The calls of an [online restore](quorate_core::restore). etcd does not have them.
 
 use quorate_api::quorate::restore::v1::{
-    AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest, Phase, RestoreResponse, RestoreStatusRequest,
-    StageRestoreRequest,
+    AbortRestoreRequest, BeginRestoreRequest, CheckRestoreRequest, CommitRestoreRequest, PauseRestoreRequest, Phase,
+    RestoreResponse, RestoreStatusRequest, StageRestoreRequest,
 };
 use quorate_core::Revision;
 use quorate_core::entry::BASELINE;
 use quorate_core::format::codec;
 use quorate_core::operation::OperationResult;
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::restore::{self, Command, Failure, LEVEL, Size};
+use quorate_core::restore::{self, Command, Failure, PAUSE_LEVEL, Size};
 use quorate_core::store::Need;
 
 use super::{Access, Method, ServerState, mismatch};
@@ -21,6 +21,8 @@ const ENVELOPE_BYTES: u64 = 64;
 /// A request that proposes a [`Command`].
 trait Step: prost::Message + Default + 'static {
     const PATH: &'static str;
+    /// Whether the reply lists the TTLs of the leases.
+    const LISTS_TTLS: bool = false;
 
     fn command(self, state: &ServerState<'_>) -> Result<Command, Status>;
 }
@@ -42,35 +44,54 @@ macro_rules! methods {
                 Ok((Some(Request::Command(self.command(state)?.into())), ()))
             }
 
+            fn is_long((): &()) -> bool {
+                Self::LISTS_TTLS
+            }
+
             fn finish((): (), answer: Option<Response>, state: &ServerState<'_>) -> Result<RestoreResponse, Status> {
-                match answer {
-                    Some(Response::Outcome(OperationResult::Restore(status))) => Ok(response(*status, state)),
-                    other => mismatch(other.as_ref()),
-                }
+                let Some(Response::Outcome(OperationResult::Restore(status))) = answer else { mismatch(answer.as_ref()) };
+                let ttls = Self::LISTS_TTLS.then(|| state.view.session_ttls()).unwrap_or_default();
+                Ok(RestoreResponse { lease_ttls: ttls.iter().map(|ttl| ttl.0).collect(), ..response(*status, state) })
             }
         }
     )*};
 }
 
-methods!(BeginRestoreRequest, StageRestoreRequest, CommitRestoreRequest, AbortRestoreRequest);
+methods!(
+    BeginRestoreRequest,
+    CheckRestoreRequest,
+    StageRestoreRequest,
+    PauseRestoreRequest,
+    CommitRestoreRequest,
+    AbortRestoreRequest
+);
 
 impl Step for BeginRestoreRequest {
     const PATH: &'static str = "/quorate.restore.v1.Restore/BeginRestore";
+    const LISTS_TTLS: bool = true;
 
     fn command(self, state: &ServerState<'_>) -> Result<Command, Status> {
-        // Otherwise two empty requests would replace the data with an empty backup.
-        if self.id == 0 {
-            return Err(Status::new(Code::InvalidArgument, "a restore needs a random ID other than 0"));
-        }
-        check_level(state)?;
-        if let Some(quota) = state.settings.quota_bytes.filter(|quota| self.bytes >= *quota) {
-            let text = format!(
-                "the backup has {} bytes of data, but the quota is {quota} bytes: raise --quota-backend-bytes",
-                self.bytes
-            );
-            return Err(Status::new(Code::ResourceExhausted, text));
-        }
-        Ok(Command::Begin { id: self.id, size: Size { bytes: self.bytes, index_bytes: self.index_bytes } })
+        let size = Size { bytes: self.bytes, index_bytes: self.index_bytes };
+        check_beginning(self.id, size, state).map(|()| Command::Begin { id: self.id, size })
+    }
+}
+
+impl Step for CheckRestoreRequest {
+    const PATH: &'static str = "/quorate.restore.v1.Restore/CheckRestore";
+    const LISTS_TTLS: bool = true;
+
+    fn command(self, state: &ServerState<'_>) -> Result<Command, Status> {
+        let size = Size { bytes: self.bytes, index_bytes: self.index_bytes };
+        check_beginning(self.id, size, state).map(|()| Command::Check { id: self.id, size })
+    }
+}
+
+impl Step for PauseRestoreRequest {
+    const PATH: &'static str = "/quorate.restore.v1.Restore/PauseRestore";
+    const LISTS_TTLS: bool = true;
+
+    fn command(self, _: &ServerState<'_>) -> Result<Command, Status> {
+        Ok(Command::Pause { id: self.id })
     }
 }
 
@@ -121,10 +142,27 @@ impl Method for RestoreStatusRequest {
     }
 }
 
+/// Makes the checks that need no other member.
+fn check_beginning(id: u64, size: Size, state: &ServerState<'_>) -> Result<(), Status> {
+    // Otherwise three empty requests would replace the data with an empty backup.
+    if id == 0 {
+        return Err(Status::new(Code::InvalidArgument, "a restore needs a random ID other than 0"));
+    }
+    check_level(state)?;
+    if let Some(quota) = state.settings.quota_bytes.filter(|quota| size.bytes >= *quota) {
+        let text = format!(
+            "the backup has {} bytes of data, but the quota is {quota} bytes: raise --quota-backend-bytes",
+            size.bytes
+        );
+        return Err(Status::new(Code::ResourceExhausted, text));
+    }
+    Ok(())
+}
+
 /// Explains why a cluster cannot restore yet, if its feature level is too low.
 fn check_level(state: &ServerState<'_>) -> Result<(), Status> {
     match state.view.feature_level() {
-        level if level >= LEVEL => Ok(()),
+        level if level >= PAUSE_LEVEL => Ok(()),
         level if level >= BASELINE => Err(Status::new(
             Code::FailedPrecondition,
             "a running cluster can be restored only after its upgrade: upgrade all members, and run `quoratectl upgrade \
@@ -142,15 +180,19 @@ fn response(status: restore::Status, state: &ServerState<'_>) -> RestoreResponse
     let common = RestoreResponse {
         header: Some(state.header_now()),
         awaits_restore: state.view.restore().is_awaited(),
+        is_paused: state.view.restore().is_paused(),
+        restored_revision: state.view.restore().revision().map_or(0, |revision| revision.0),
         chunk_bytes_max: state.settings.limits.message_bytes_max() - ENVELOPE_BYTES,
         ..RestoreResponse::default()
     };
+    let has_sessions = state.view.has_sessions();
     match status {
         restore::Status::Unknown => common,
         restore::Status::Checking => RestoreResponse { phase: Phase::Checking.into(), ..common },
         restore::Status::Staging { next } => {
-            RestoreResponse { phase: Phase::Staging.into(), next_sequence: next, ..common }
+            RestoreResponse { phase: Phase::Staging.into(), next_sequence: next, has_sessions, ..common }
         }
+        restore::Status::Paused => RestoreResponse { phase: Phase::Paused.into(), has_sessions, ..common },
         restore::Status::Done { revision, replaced_users } => {
             RestoreResponse { phase: Phase::Done.into(), revision: revision.0, replaced_users, ..common }
         }

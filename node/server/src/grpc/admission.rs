@@ -47,11 +47,19 @@ impl Server {
     async fn admit(&self, path: &str, wants_leader: bool) -> Result<(), Error> {
         // A health check must report that the member is starting. All other calls wait, because the state may be stale.
         let gate = self.catch_up.gate();
-        if path.starts_with(health::PREFIX) && (gate.holds_connections() || gate.awaits_restore()) {
+        if path.starts_with(health::PREFIX) && (gate.holds_connections() || gate.withholds_data()) {
             return Ok(());
         }
         self.pass_gate(wants_leader).await?;
-        service::check_restored(&self.member.published().view)?;
+        if self.member.published().view.restore().is_paused() {
+            // This member may be behind. No call may be refused after the restore has returned.
+            self.try_read_index().await;
+        }
+        match service::check_restored(&self.member.published().view) {
+            // The restore saves the paused state.
+            Err(Error::PausedForRestore) if path == Rpc::Snapshot.path() => {}
+            checked => checked?,
+        }
         let is_for_learners =
             [Rpc::Snapshot.path(), Rpc::Sample.path()].contains(&path) || self.migration.flags.learner_serves_all;
         if path == Rpc::LeaseKeepAlive.path() {

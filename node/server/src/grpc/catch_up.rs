@@ -73,6 +73,10 @@ impl Server {
 
     /// Waits until a stream must be closed, and returns the reason.
     pub(crate) async fn interrupted(&self, kind: StreamKind, wants_leader: bool) -> Error {
-        self.catch_up.decided(|gate| gate.interruption(kind, wants_leader)).await.unwrap_or(Error::Stopped)
+        let opened = self.catch_up.gate();
+        self.catch_up
+            .decided(|gate| gate.interruption_since(opened, kind, wants_leader))
+            .await
+            .unwrap_or(Error::Stopped)
     }
 }

@@ -9,7 +9,9 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::quorate::quota::v1::{RemoveQuotaRequest, SetQuotaRequest};
-use quorate_api::quorate::restore::v1::{AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest};
+use quorate_api::quorate::restore::v1::{
+    AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest, PauseRestoreRequest,
+};
 use quorate_api::quorate::upgrade::v1::FinalizeRequest;
 use quorate_core::quota::PREFIX_BYTES_MAX;
 use quorate_core::request::KeyRange;
@@ -35,7 +37,7 @@ pub(super) fn method(rpc: Rpc) -> Box<Record> {
             Kind::Sensitive
         }
         // Clients may repeat these calls as they repeat reads. The chunks in between change no data.
-        Rpc::BeginRestore | Rpc::CommitRestore | Rpc::AbortRestore => Kind::Write,
+        Rpc::BeginRestore | Rpc::PauseRestore | Rpc::CommitRestore | Rpc::AbortRestore => Kind::Write,
         _ if rpc.row().kind == client::Kind::Write => Kind::Write,
         _ => Kind::Read,
     };
@@ -115,6 +117,7 @@ fn add_cluster(record: &mut Record, request: &dyn Any) {
             record.set("restore", format!("{:x}", it.id));
             record.set("replaces_users", it.replaces_users);
         },
+        PauseRestoreRequest => record.set("restore", format!("{:x}", it.id)),
         AbortRestoreRequest => record.set("restore", format!("{:x}", it.id)),
         SetQuotaRequest => {
             record.set("prefix", prefix(&it.prefix));

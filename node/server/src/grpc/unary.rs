@@ -126,7 +126,15 @@ impl Unary {
             server.catch_up.gate().check_in_service()?;
         }
         admitted?;
-        if matches!(rpc, Rpc::BeginRestore | Rpc::StageRestore | Rpc::CommitRestore | Rpc::AbortRestore) {
+        if matches!(
+            rpc,
+            Rpc::BeginRestore
+                | Rpc::CheckRestore
+                | Rpc::StageRestore
+                | Rpc::PauseRestore
+                | Rpc::CommitRestore
+                | Rpc::AbortRestore
+        ) {
             // A restore replaces the v2 data and its users. The view is copied without the index, which it must not keep.
             let view = Box::new(server.member.published().view.clone().without_index());
             Box::pin(server.authorize_v2_backup(&caller, &view)).await?;

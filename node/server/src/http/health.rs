@@ -84,6 +84,7 @@ impl Server {
                 Some(Absence::Starting) => return Err(Unhealthy::Starting),
                 Some(Absence::Diverged) => return Err(Unhealthy::Read(Error::Stopped.into())),
                 Some(Absence::AwaitingRestore) => return Err(Unhealthy::Read(Error::AwaitsRestore.into())),
+                Some(Absence::PausedForRestore) => return Err(Unhealthy::Read(Error::PausedForRestore.into())),
                 Some(_) => return Err(Unhealthy::Stopping),
             }
             // Request the read index separately, because a learner is healthy although it rejects linearizable reads.
@@ -92,7 +93,7 @@ impl Server {
         }
         // The anonymous read would be denied, and a denial needs a read index. Liveness must not depend on a quorum.
         // Nor may it wait while a large snapshot is loaded.
-        let skips_read = |view: &View| view.auth().is_enabled() || view.is_unloaded();
+        let skips_read = |view: &View| view.auth().is_enabled() || view.is_unloaded() || view.restore().is_paused();
         if skips_read(&self.member.published().view) {
             return check_not_diverged(&self.member.status()).map_err(|error| Unhealthy::Read(error.into()));
         }

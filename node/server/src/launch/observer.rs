@@ -1,18 +1,21 @@
 //! Turns a member's events into metrics and log lines.
 
 mod applied;
+mod restores;
 mod transfers;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quorate_core::entry::RecoveryState;
-use quorate_core::{NodeId, raft, replica};
+use quorate_core::{NodeId, raft, replica, restore};
 use quorate_etcd::go::format_duration;
 use quorate_member::applier::Figures;
 use tracing::{error, info, warn};
 
 use self::applied::AppliedReporter;
+use self::restores::RestoreReporter;
+pub(super) use self::restores::announce_awaited_restore;
 use crate::peer::Directory;
 use crate::runtime::Observer;
 use crate::telemetry::logging;
@@ -31,6 +34,7 @@ pub(super) struct Reporter {
     /// The last leader that this member knew, even if that leader is lost.
     last_leader: Mutex<Option<NodeId>>,
     applied: Mutex<AppliedReporter>,
+    restores: Mutex<RestoreReporter>,
 }
 
 impl Reporter {
@@ -40,10 +44,12 @@ impl Reporter {
         directory: Arc<Directory>,
         heartbeat: Duration,
         slow: SlowLimits,
+        restores: &restore::State,
     ) -> Self {
         Self {
             member,
             applied: Mutex::new(AppliedReporter::new(&metrics, slow)),
+            restores: Mutex::new(RestoreReporter::new(&metrics, restores)),
             metrics,
             directory,
             heartbeat,
@@ -108,6 +114,7 @@ impl Observer for Reporter {
     fn applier_reported(&self, took: Duration, counts: &Figures, reports: &[replica::io::Input]) {
         let is_leader = || self.is_leader();
         self.applied.lock().expect("no holder panics").turn(&self.metrics, took, counts, reports, is_leader);
+        self.restores.lock().expect("no holder panics").turn(&self.metrics, reports);
         for report in reports {
             if let replica::io::Input::Receive { from, message: replica::PeerMessage::SnapshotAck { .. } } = report {
                 warn!(to = %from, "canceled a snapshot transfer because it kept too much old data on disk");

@@ -184,6 +184,10 @@ metrics! {
     disk_short: gauge("quorate_disk_short"),
     /// Whether the member refuses puts because no quorum has room (1) or not (0).
     puts_refused: gauge("quorate_puts_refused"),
+    /// Whether the cluster serves no data because it awaits a restore (1) or not (0).
+    restore_awaited: gauge("quorate_restore_awaited"),
+    /// Whether the cluster serves no data because a restore has paused it (1) or not (0).
+    restore_paused: gauge("quorate_restore_paused"),
     /// Whether the member leads a quorum that commits no entries (1) or not (0).
     commit_stalled: gauge("quorate_commit_stalled"),
     /// Whether the member leads, and writes keep arriving faster than it can send them to a quorum (1) or not (0).

@@ -1,6 +1,6 @@
 //! Sends the events of v2 watches.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use axum::body::Body;
@@ -9,7 +9,7 @@ use quorate_core::error::Error;
 use quorate_core::v2::{State, Watch, Watchers};
 use quorate_member::lifecycle::StreamKind;
 use quorate_member::v2::{WatchBody, WatchProgress};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::recorded::Meter;
 use super::{V2, wall_clock};
@@ -20,19 +20,19 @@ const WATCHES_MAX: usize = 100_000;
 /// The v2 watches of this member.
 pub(super) struct Watches {
     waiting: Mutex<Watchers<oneshot::Sender<Watch>>>,
-    /// Each open watch holds one permit.
-    room: Arc<Semaphore>,
+    /// The number of open watches, which the applier reads too.
+    open: Arc<AtomicUsize>,
     next_id: AtomicU64,
 }
 
 impl Watches {
-    pub(super) fn new() -> Self {
-        Self { waiting: Mutex::default(), room: Arc::new(Semaphore::new(WATCHES_MAX)), next_id: AtomicU64::new(0) }
+    pub(super) fn new(open: Arc<AtomicUsize>) -> Self {
+        Self { waiting: Mutex::default(), open, next_id: AtomicU64::new(0) }
     }
 
     /// Returns the number of open watches.
     pub(super) fn count(&self) -> usize {
-        WATCHES_MAX - self.room.available_permits()
+        self.open.load(Ordering::Relaxed)
     }
 
     /// Wakes the watches that have something to send in `state`.
@@ -56,7 +56,6 @@ struct Open {
     id: u64,
     body: WatchBody,
     meter: Meter,
-    _permit: OwnedSemaphorePermit,
 }
 
 impl Open {
@@ -86,15 +85,19 @@ impl Open {
 impl Drop for Open {
     fn drop(&mut self) {
         self.api.watches.waiting().cancel(self.body.watch.path(), self.id);
+        self.api.watches.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Returns the HTTP body of a watch, or `None` if the member has too many watches.
 pub(super) fn body(api: Arc<V2>, body: WatchBody, meter: Meter) -> Option<Body> {
     let watches = &api.watches;
-    let permit = Arc::clone(&watches.room).try_acquire_owned().ok()?;
+    watches
+        .open
+        .try_update(Ordering::Relaxed, Ordering::Relaxed, |open| (open < WATCHES_MAX).then_some(open + 1))
+        .ok()?;
     let id = watches.next_id.fetch_add(1, Ordering::Relaxed);
-    let open = Open { api, id, body, meter, _permit: permit };
+    let open = Open { api, id, body, meter };
     Some(Body::from_stream(stream::unfold(Some(open), async |open: Option<Open>| {
         let mut open = open?;
         match open.next().await.inspect(|(text, _)| open.meter.count(text)) {

@@ -188,7 +188,7 @@ impl Client {
             self.jobs.iter_mut().filter(|job| job.began > now).for_each(|job| (job.began, job.due) = (now, now));
         }
         if let Some((id, lease)) = self.lease.take_if(|(_, lease)| now >= lease.expires())
-            && !context.oracles.leases.was_dropped_by_restore(id)
+            && !context.oracles.leases.was_ended_by_restore(id)
         {
             context.oracles.suspicions.tolerate(context.oracles.failover.check_lost_lease(
                 number,
@@ -278,7 +278,7 @@ impl Client {
                 if reply.ttl > 0 {
                     self.lease = Some((id, Lease::new(job.began, reply.ttl)));
                 } else if let Some((_, lease)) = self.lease.take()
-                    && !context.oracles.leases.was_dropped_by_restore(id)
+                    && !context.oracles.leases.was_ended_by_restore(id)
                 {
                     context.oracles.suspicions.tolerate(oracle.check_lost_lease(
                         self.endpoints.number,

@@ -166,8 +166,15 @@ impl Proxy {
         let Some(&upstream) = self.process.upstream_ids.get(&from) else { return Ok(()) };
         let stream = self.process.upstreams.get_mut(&upstream).expect("each listed upstream is open");
         let Event::WatchMessage { bytes, cost, .. } = event else {
-            let status =
-                if stream.is_leaderless { Error::NoLeader.into() } else { draw_interruption(&mut self.statuses) };
+            let process = env.machines[stream.member].process.as_ref();
+            let status = if stream.is_leaderless {
+                Error::NoLeader.into()
+            } else if process.is_some_and(|it| it.replica().restores().is_paused()) {
+                self.stream_checker.observe_pause(now);
+                Error::PausedForRestore.into()
+            } else {
+                draw_interruption(&mut self.statuses)
+            };
             return self.end_upstreams(env, oracles, now, &status, |stream| stream.subscription == from);
         };
         stream.is_answered = true;
@@ -304,7 +311,7 @@ impl Proxy {
 pub(crate) fn accepts_streams(env: &Env, member: usize) -> bool {
     let machine = &env.machines[member];
     let is_running = !machine.paused
-        && (machine.has_guest || machine.process.as_ref().is_some_and(|it| !it.is_learner() && !it.awaits_restore()));
+        && (machine.has_guest || machine.process.as_ref().is_some_and(|it| !it.is_learner() && !it.withholds_data()));
     is_running && !env.is_diverged(member) && !env.is_state_lost(member)
 }
 

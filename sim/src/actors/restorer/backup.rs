@@ -3,11 +3,9 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_core::Revision;
 use quorate_core::entry::RESTORED_LOG_START;
-use quorate_core::format::codec;
-use quorate_core::restore::{CHUNK_BYTES, Size};
+use quorate_core::restore::{CHUNK_BYTES, Chunk, Size};
 use quorate_core::store::Backup;
 use quorate_etcd::snapshot::{CHECKSUM_BYTES, EtcdFile};
 
@@ -22,8 +20,7 @@ use crate::plan::swarm::{named_stream, pick};
 pub(crate) struct SavedBackup {
     pub(super) revision: Revision,
     pub(super) size: Size,
-    /// The encoded chunks.
-    pub(super) chunks: Vec<Bytes>,
+    pub(super) chunks: Vec<Chunk>,
     /// The state that the file must hold, according to the reference model.
     pub(super) contents: Arc<Contents>,
 }
@@ -47,8 +44,7 @@ impl SavedBackup {
         let file = EtcdFile::open(file)?;
         let backup = Backup::new(&file, &file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)?, &file.v2()?)?;
         let chunk_bytes = CHUNK_BYTES.min(usize::try_from(backup.size().bytes / parts)? + 100);
-        let chunks = backup.chunks(&file, chunk_bytes).map(|chunk| chunk.map(|chunk| codec::encode(&chunk).0));
-        let chunks = chunks.collect::<Result<_, _>>()?;
+        let chunks = backup.chunks(&file, chunk_bytes).collect::<Result<_, _>>()?;
         Ok(Self { revision: backup.revision(), size: backup.size(), chunks, contents: Arc::new(contents) })
     }
 }

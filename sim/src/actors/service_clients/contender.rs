@@ -160,7 +160,7 @@ impl Contender {
         let fail = |text: String| Err(Oracle::Lock.violation(format!("the key {key:?} {text}")));
         let place_in = |reply| message::<pb::RangeResponse>(reply).kvs.first().map(|kv| kv.create_revision);
         // A restore may have brought back this key or an earlier one.
-        let is_rewound = context.oracles.leases.has_met_restore(self.lease);
+        let is_rewound = context.oracles.leases.was_ended_by_restore(self.lease);
         Ok(match self.stage {
             Stage::Grant => {
                 self.lease = LeaseId(message::<pb::LeaseGrantResponse>(reply).id);

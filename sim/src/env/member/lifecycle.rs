@@ -28,9 +28,9 @@ impl Process {
         self.gate().admit(false) == Admission::Serve && !self.gate().turns_clients_away()
     }
 
-    /// Whether it refuses watches and backups, because its cluster awaits a restore.
+    /// Whether it refuses watches and reads, because its cluster awaits a restore or is paused for one.
     #[must_use]
-    pub(crate) fn awaits_restore(&self) -> bool {
+    pub(crate) fn withholds_data(&self) -> bool {
         check_restored(&self.published.view).is_err()
     }
 

@@ -59,6 +59,13 @@ impl Window<'_> {
         if !self.reference.restores.has_data(now) && !is_served_without_data(&self.call.request) {
             return Err("the cluster awaits a restore".into());
         }
+        let is_login = is_open_to_all(&self.call.request);
+        if self.reference.restores.is_paused_throughout(self.arrival.applied, now)
+            && !is_served_without_data(&self.call.request)
+            && !is_login
+        {
+            return Err("the cluster is paused for a restore".into());
+        }
         if self.call.is_session_expired && self.needs_session() {
             return Err("its session had expired".into());
         }
@@ -146,6 +153,9 @@ impl Window<'_> {
             (self.reference.monitor(self.applied), self.reference.revisions(self.applied));
         let is_true = match &self.call.request {
             _ if says(Error::AwaitsRestore) => !self.reference.restores.has_data(self.arrival.applied),
+            _ if says(Error::PausedForRestore) => {
+                self.reference.restores.is_paused_within(LogIndex(self.since()), LogIndex(u64::MAX))
+            }
             request if says(Error::Corrupt) => {
                 matches!(request, ClientRequest::Op(_, op) if command(op).is_some())
                     && self.states(self.since()).any(|at| self.reference.is_alarmed(AlarmKind::Corrupt, at))

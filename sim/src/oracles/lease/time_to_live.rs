@@ -146,6 +146,11 @@ impl Leases {
             };
             self.time_to_live.clock_events.push((machine, restarted));
         }
+        // The end of a pause starts the timers as a takeover does.
+        if applied.restores.state().is_paused() {
+            self.time_to_live.terms.remove(&machine);
+            return;
+        }
         // With the first entry of its own term, the leader knows all leases.
         if applied.term == term && self.time_to_live.terms.insert(machine, term) != Some(term) {
             self.time_to_live.clock_events.push((machine, ClockEvent::TakeOver));

@@ -4,12 +4,13 @@
 //! saved, so the file, its chunks and the stage are all checked against an independent source.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_core::error::Error;
 use quorate_core::operation::OperationResult;
 use quorate_core::request::{AlarmKind, Lease};
-use quorate_core::restore::{Command, Failure, Status};
+use quorate_core::restore::{Command, Failure, Status, restored_lease};
 use quorate_core::{LogIndex, Revision};
 use quorate_jepsen::history::Backup;
 
@@ -32,7 +33,12 @@ pub(crate) struct Contents {
 #[derive(Debug)]
 pub(crate) enum Ending {
     Restored(Restored),
-    Failed { began: Nanos, failure: Failure },
+    /// `paused` is when the pause began, if it has.
+    Failed {
+        began: Nanos,
+        paused: Option<Nanos>,
+        failure: Failure,
+    },
 }
 
 /// The restore in progress.
@@ -43,6 +49,8 @@ struct Stage {
     began: Nanos,
     touched: Nanos,
     is_approved: bool,
+    /// When its pause was committed.
+    paused: Option<Nanos>,
     chunks: BTreeSet<u64>,
 }
 
@@ -54,8 +62,12 @@ pub(crate) struct Restores {
     pub(super) is_awaited: bool,
     /// The entry of the first restore, if the cluster has needed one.
     first: Option<LogIndex>,
-    /// The backup of each command.
-    contents: BTreeMap<u64, Arc<Contents>>,
+    /// Whether a command is running, or has calls in flight.
+    pub(crate) is_commanded: bool,
+    /// The backup of each command, and the longest TTL that its pause must outlast.
+    contents: BTreeMap<u64, (Arc<Contents>, Nanos)>,
+    /// The entries after which the cluster is paused. The last range is open while it is.
+    pauses: Vec<Range<LogIndex>>,
     stage: Option<Stage>,
     /// The IDs and the outcomes of all restores, oldest first.
     outcomes: Vec<(u64, Status)>,
@@ -63,9 +75,29 @@ pub(crate) struct Restores {
 }
 
 impl Restores {
-    /// Records the backup that the command with this `id` sends.
-    pub(crate) fn observe_command(&mut self, id: u64, contents: Arc<Contents>) {
-        self.contents.insert(id, contents);
+    /// Records the backup that the command with this `id` sends, and the `pause` that it was given.
+    pub(crate) fn observe_command(&mut self, id: u64, contents: Arc<Contents>, pause: Nanos) {
+        self.contents.insert(id, (contents, pause));
+    }
+
+    /// Returns when the present pause was committed, if the cluster is paused.
+    pub(crate) fn paused_since(&self) -> Option<Nanos> {
+        self.stage.as_ref()?.paused
+    }
+
+    /// Whether the state after any of these entries is paused.
+    pub(crate) fn is_paused_within(&self, first: LogIndex, last: LogIndex) -> bool {
+        self.pauses.iter().any(|pause| pause.start <= last && first < pause.end)
+    }
+
+    /// Whether one pause covers the states after all of these entries.
+    pub(crate) fn is_paused_throughout(&self, first: LogIndex, last: LogIndex) -> bool {
+        self.pauses.iter().any(|pause| pause.contains(&first) && pause.contains(&last))
+    }
+
+    /// Returns the error of the commands that would change data now, if they are refused.
+    pub(super) fn refusal(&self) -> Option<Error> {
+        if self.is_awaited { Some(Error::AwaitsRestore) } else { self.paused_since().map(|_| Error::PausedForRestore) }
     }
 
     pub(crate) fn is_needed(&self) -> bool {
@@ -90,6 +122,7 @@ impl Restores {
     /// Returns the status that the cluster reports for `id`.
     pub(crate) fn status(&self, id: u64) -> Status {
         match self.stage.as_ref().filter(|stage| stage.id == id) {
+            Some(stage) if stage.paused.is_some() => Status::Paused,
             Some(stage) if stage.is_approved => {
                 Status::Staging { next: (0..).find(|it| !stage.chunks.contains(it)).expect("few chunks") }
             }
@@ -113,10 +146,17 @@ impl Restores {
         std::mem::take(&mut self.endings)
     }
 
-    fn fail(&mut self, failure: Failure) {
-        let Some(Stage { id, began, .. }) = self.stage.take() else { return };
+    fn fail(&mut self, failure: Failure, at: LogIndex) {
+        let Some(Stage { id, began, paused, .. }) = self.end_stage(at) else { return };
         self.outcomes.push((id, Status::Failed(failure.clone())));
-        self.endings.push(Ending::Failed { began, failure });
+        self.endings.push(Ending::Failed { began, paused, failure });
+    }
+
+    fn end_stage(&mut self, at: LogIndex) -> Option<Stage> {
+        if let Some(pause) = self.pauses.last_mut() {
+            pause.end = pause.end.min(at);
+        }
+        self.stage.take()
     }
 }
 
@@ -142,7 +182,14 @@ impl Reference {
         command: Command,
         at: LogIndex,
     ) -> std::result::Result<Result<OperationResult>, Violation> {
-        let is_of_client = matches!(command, Command::Begin { .. } | Command::Stage { .. } | Command::Commit { .. });
+        let is_of_client = matches!(
+            command,
+            Command::Begin { .. }
+                | Command::Check { .. }
+                | Command::Stage { .. }
+                | Command::Pause { .. }
+                | Command::Commit { .. }
+        );
         if is_of_client && self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Ok(Err(Error::Corrupt));
         }
@@ -153,13 +200,23 @@ impl Reference {
                 restores.is_awaited = restores.is_needed;
                 return Ok(Ok(OperationResult::Restore(Status::Unknown.into())));
             }
-            Command::Begin { id, .. } if restores.status(id) == Status::Unknown => {
-                restores.fail(Failure::Superseded);
-                restores.stage =
-                    Some(Stage { id, began: now, touched: now, is_approved: false, chunks: BTreeSet::new() });
+            Command::Check { id, .. } if restores.stage.is_some() => id,
+            Command::Begin { id, .. } | Command::Check { id, .. } if restores.status(id) == Status::Unknown => {
+                restores.fail(Failure::Superseded, at);
+                restores.stage = Some(Stage {
+                    id,
+                    began: now,
+                    touched: now,
+                    is_approved: false,
+                    paused: None,
+                    chunks: BTreeSet::new(),
+                });
                 id
             }
             Command::Begin { id, .. }
+            | Command::Check { id, .. }
+            | Command::Pause { id }
+            | Command::Watched { id }
             | Command::Stage { id, .. }
             | Command::Commit { id, .. }
             | Command::End { id, .. }
@@ -170,11 +227,16 @@ impl Reference {
             stage.touched = if is_of_client { now } else { stage.touched };
             match command {
                 Command::Approve { .. } => stage.is_approved = true,
-                Command::End { reason, .. } => restores.fail(reason),
+                Command::End { reason, .. } => restores.fail(reason, at),
                 _ if !stage.is_approved => {}
                 Command::Stage { sequence, .. } => _ = stage.chunks.insert(sequence),
+                Command::Pause { .. } if stage.paused.is_none() => {
+                    stage.paused = Some(now);
+                    restores.pauses.push(at..LogIndex(u64::MAX));
+                }
+                Command::Commit { .. } if stage.paused.is_none() => restores.fail(Failure::NotPaused, at),
                 Command::Commit { chunks, .. } if !stage.chunks.iter().copied().eq(0..chunks) => {
-                    restores.fail(Failure::Invalid(String::new()));
+                    restores.fail(Failure::Invalid(String::new()), at);
                 }
                 Command::Commit { revision, replaces_users, .. } => {
                     self.commit(now, id, (revision, replaces_users), at)?
@@ -193,10 +255,11 @@ impl Reference {
         (lowest, replaces_users): (Revision, bool),
         at: LogIndex,
     ) -> std::result::Result<(), Violation> {
-        let Some(contents) = self.restores.contents.remove(&id) else {
+        let Some((contents, pause)) = self.restores.contents.remove(&id) else {
             return Err(Oracle::Restore.violation(format!("entry {at} commits restore {id:x} again")));
         };
         let (Contents { backup, state }, before) = (&*contents, self.model.revision());
+        let backup = Arc::new(backup.with_leases(|lease| restored_lease(id, lease)));
         if std::mem::take(&mut self.restores.is_needed) {
             if before != Revision(1) || !self.leases.is_empty() || self.monitor.changes > 0 {
                 return Err(Oracle::Restore.violation("a cluster has stored data while it awaited a restore"));
@@ -205,15 +268,16 @@ impl Reference {
         }
         let newest = backup.keys.iter().map(|kv| kv.mod_revision).max().unwrap_or(Revision(1));
         let revision = lowest.max(Revision(before.0 + 2)).max(newest.next());
-        self.model.restore(backup, revision);
+        self.model.restore(&backup, revision);
         self.committed_at = Sequence::new(revision.0.unsigned_abs());
         self.record_restored_usage();
 
-        let old_leases = std::mem::replace(&mut self.leases, Arc::clone(&state.leases));
-        self.ttls = Arc::clone(&state.ttls);
+        self.leases = Arc::new(backup.leases.iter().map(|lease| lease.id).collect());
+        let ttls = Arc::new(backup.leases.iter().map(|lease| (lease.id, lease.ttl)).collect());
+        let old_leases = std::mem::replace(&mut self.ttls, ttls);
         self.lifetimes.restart(now, &backup.leases);
         self.limits = Arc::clone(&state.limits);
-        self.v2.restore(&state.v2);
+        self.v2.restore(&state.v2, lowest.0.unsigned_abs());
         Arc::make_mut(&mut self.alarms).retain(|alarm| alarm.kind != AlarmKind::NoSpace);
         let replaced_users = replaces_users || !self.monitor.enabled;
         if replaced_users {
@@ -223,10 +287,10 @@ impl Reference {
             self.close(at, |_| true);
         }
 
-        let (restores, backup) = (&mut self.restores, Arc::clone(backup));
-        restores.stage = None;
+        let restores = &mut self.restores;
+        restores.end_stage(at);
         restores.outcomes.push((id, Status::Done { revision, replaced_users }));
-        restores.endings.push(Ending::Restored(Restored { index: at, before, revision, backup, old_leases }));
+        restores.endings.push(Ending::Restored(Restored { index: at, before, revision, backup, old_leases, pause }));
         Ok(())
     }
 }

@@ -111,6 +111,10 @@ impl Lifecycle {
                 "a member that is diverged, aside, removed or closing ends its streams",
             );
         }
+        require(
+            !replica.restores().is_paused() || (!gate.is_healthy() && ending == Some(Error::PausedForRestore)),
+            "a member that is paused for a restore ends its streams",
+        )?;
         if gate.phase() != Phase::Serving {
             return require(!gate.is_healthy(), "a starting or stopping member is not healthy");
         }

@@ -55,8 +55,9 @@ impl Model {
     }
 
     /// Returns the state that a restore of `backup` leaves.
-    pub(super) fn replaced_by(&self, backup: &Self) -> Self {
-        Self { index: self.index.max(backup.index) + 1, ticks: self.ticks.max(backup.ticks) + 1, ..backup.clone() }
+    pub(super) fn replaced_by(&self, backup: &Self, lowest_index: u64) -> Self {
+        let index = lowest_index.max(self.index.max(backup.index) + 1);
+        Self { index, ticks: self.ticks.max(backup.ticks) + 1, ..backup.clone() }
     }
 
     /// Returns the number of rows that the nodes need: one for each node, and one for each value that is not empty.

@@ -10,12 +10,21 @@ use crate::plan::schedule::{Fault, Mishap, Users};
 
 /// Consecutive seeds form blocks of this size, and one seed of each block has restores.
 const BLOCK: u64 = 6;
-/// `quoratectl` takes the new revision from the clock, which skips about this many revisions.
+/// For a lost cluster, `quoratectl` takes the new revision from the clock, which skips about this many revisions.
 pub(crate) const CLOCK_JUMP: u64 = 1 << 40;
 /// The first backup is taken after this time, when the clients have written something.
 const EARLIEST: Nanos = SECOND;
 /// Members get aimed faults for this long after a restore has begun.
 const DISRUPTION_SPAN: Nanos = SECOND;
+/// The mishaps, with their weights.
+const MISHAPS: [(u64, Mishap); 6] = [
+    (14, Mishap::None),
+    (5, Mishap::Crash),
+    (2, Mishap::Abort),
+    (2, Mishap::EarlyCommit),
+    (1, Mishap::Hang),
+    (2, Mishap::DryRun),
+];
 
 /// Returns the seed with this position among those that have restores.
 pub(crate) fn nth_seed(position: u64) -> u64 {
@@ -58,11 +67,13 @@ impl Setup {
 
     /// Adds a command that begins `at` that time. After a mishap, the operator usually repeats it.
     fn add_restore(&self, faults: &mut Vec<(Nanos, Fault)>, at: Nanos, rng: &mut Rng) {
-        let mishap = pick(rng, &[(6, Mishap::None), (3, Mishap::Crash), (1, Mishap::Abort), (1, Mishap::EarlyCommit)]);
+        let mishap = pick(rng, &MISHAPS);
         let restore = Fault::Restore {
             age: pick(rng, &[(3, 0), (1, 1), (1, 2)]),
             jump: pick(rng, &[(2, 0), (1, 100), (2, CLOCK_JUMP)]),
             users: pick(rng, &[(1, Users::Keep), (1, Users::Replace)]),
+            // The longer pauses outlast most leases of the workloads.
+            pause: pick(rng, &[(3, 0), (3, 2 * SECOND), (2, 5 * SECOND)]),
             mishap,
             calls: 1 + rng.below(12),
         };

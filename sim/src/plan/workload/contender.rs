@@ -242,14 +242,6 @@ impl Contender {
         format!("contender {number}: {stage:?} with {session:?}, asks {member} {pending:?}, watches by {watch:?}")
     }
 
-    /// Restarts the program if it waits with a place from before the restore at revision `restored`, as the manual asks.
-    /// The restore may have given its key an earlier place, and then two contenders can wait for each other.
-    pub(crate) fn restart_after_restore(&mut self, restored: Revision) {
-        if matches!(self.stage, Stage::Waiting { place } if place < restored) {
-            self.drop_session();
-        }
-    }
-
     /// Draws the next step. With `is_last` the final phase has begun, and this is its last turn.
     pub(crate) fn next(&mut self, now: Nanos, is_last: bool) -> Next {
         if !is_last && self.rng.chance(1, if matches!(self.stage, Stage::Holding { .. }) { 16 } else { 200 }) {

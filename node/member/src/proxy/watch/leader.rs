@@ -69,6 +69,12 @@ impl Watches {
         }
     }
 
+    /// A member has refused or ended the monitor's stream because of a restore. A paused cluster has a leader.
+    pub(super) fn monitor_paused(&mut self) {
+        self.leader = LeaderMonitor { turn: self.leader.turn, ..Default::default() };
+        self.timers.set(Timer::LeaderMonitor, self.now + ANSWER_TIMEOUT);
+    }
+
     /// The monitor's stream has ended with `status`, or timed out (`None`).
     pub(super) fn monitor_failed(&mut self, status: Option<&Status>) {
         let has_no_leader = status == Some(&Error::NoLeader.into());

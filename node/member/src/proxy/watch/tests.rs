@@ -419,3 +419,14 @@ fn idle_feeds_share_their_wake_ups() {
     it.wait(700);
     assert_eq!(it.watches.deadline(), Instant(0) + Duration::from_secs(2));
 }
+
+#[test]
+fn the_pause_of_a_restore_ends_every_stream() {
+    let mut it = Scenario::new();
+    let feed = it.create(1, "k", 0, 5);
+    it.end(feed, Error::PausedForRestore);
+    let status = Status::from(Error::PausedForRestore);
+    assert_eq!(it.received, [1, 2, 3].map(|client| format!("{client} ends: {status}")));
+    it.wait(10_000);
+    assert!(it.upstreams.is_empty());
+}

@@ -11,7 +11,8 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
-use quorate_member::client::Kind;
+use quorate_client::grpc::outcome;
+use quorate_member::client::{Kind, Outcome};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -160,7 +161,14 @@ impl Proxy {
             let first = replies.message().await?.ok_or_else(|| Status::unavailable("the member closed the stream"))?;
             Ok((first, replies))
         };
-        self.upstream.call(Kind::Renewal, ask).await
+        // A renewal is usually repeated, but the pause of a restore must end the client's stream.
+        let ask_unless_paused = |member| async move {
+            match ask(member).await {
+                Err(status) if outcome(&status) != Outcome::Paused => Err(status),
+                result => Ok(result),
+            }
+        };
+        self.upstream.call(Kind::Renewal, ask_unless_paused).await?
     }
 
     pub(super) fn lease(&self, member: Attempt) -> LeaseClient<Attempt> {

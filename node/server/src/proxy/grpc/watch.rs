@@ -9,8 +9,9 @@ use axum::response::{IntoResponse as _, Response};
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
+use quorate_client::grpc::outcome;
 use quorate_core::Instant;
-use quorate_member::client::{Call, Kind};
+use quorate_member::client::{Call, Kind, Outcome};
 use quorate_member::proxy::cache::Change;
 use quorate_member::proxy::watch::{ClientId, Config, Connect, Input, Output, Savings, UpstreamId, Watches, cost};
 use quorate_member::service::watch::{ACCESS_ENDED, WatchReply};
@@ -226,8 +227,8 @@ impl Proxy {
             Ok(())
         };
         let status: Status = read.await.err().unwrap_or_else(|| Status::unavailable("the member closed the stream"));
-        // The leader monitor has no token, so its stream ends in this way when authentication is enabled.
-        if status.message().starts_with(ACCESS_ENDED) {
+        // The leader monitor has no token, so its access ends when authentication is enabled.
+        if status.message().starts_with(ACCESS_ENDED) || outcome(&status) == Outcome::Paused {
             self.cache().changed(self.now(), &Change::Permissions, None);
         }
         self.step(Input::Ended(id, status::Status::new(status.code().into(), status.message())));

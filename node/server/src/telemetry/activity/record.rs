@@ -187,7 +187,9 @@ impl Record {
                     self.set("revision", revision.0);
                     self.result = Verdict::Ok;
                 }
-                restore::Status::Checking | restore::Status::Staging { .. } => self.result = Verdict::Ok,
+                restore::Status::Checking | restore::Status::Staging { .. } | restore::Status::Paused => {
+                    self.result = Verdict::Ok
+                }
                 restore::Status::Failed(restore::Failure::Aborted) => self.result = Verdict::Ok,
                 restore::Status::Unknown | restore::Status::Failed(_) => self.result = Verdict::Failed,
             },

@@ -32,8 +32,10 @@ struct Lease {
 pub(super) struct Leases {
     /// The leases in the applied state.
     leases: BTreeMap<LeaseId, Lease>,
-    /// Whether the member leads, and has applied an entry of its own term.
+    /// Whether the member leads, has applied an entry of its own term, and is not paused for a restore.
     is_timing: bool,
+    /// When the member applied the latest pause.
+    paused_at: Instant,
     /// The lease and the arrival time of each keep-alive at this leader, by the sender's boot ID and request ID.
     renewals: BTreeMap<(BootId, u64), (LeaseId, Instant)>,
     /// The time at which each pending read index was requested from Raft.
@@ -62,7 +64,11 @@ impl Leases {
             Input::Restored { leases, .. } => self.leases = Self::new(leases).leases,
             Input::Applied { applied, .. } => {
                 applied.leases.iter().for_each(|change| self.observe_change(now, change));
-                if !self.is_timing {
+                if applied.restores.state().is_paused() {
+                    self.paused_at = if replica.restores().is_paused() { self.paused_at } else { now };
+                    self.is_timing = false;
+                    self.next_check = Instant(0);
+                } else if !self.is_timing {
                     self.is_timing = leads(replica) && applied.term == replica.status().term;
                     for lease in self.leases.values_mut().take_while(|_| self.is_timing) {
                         lease.earliest = now + span(lease.checkpoint.unwrap_or(lease.ttl));
@@ -194,6 +200,10 @@ impl Leases {
             // A follower repeats its keep-alives, so a reply to it may belong to an earlier copy.
             let is_confirmed = self.confirmed >= Some(arrived) || matches!(output, Output::Send { .. });
             require(is_confirmed, "a quorum confirms the leader between a keep-alive and its reply")?;
+            require(
+                !step.replica.restores().is_paused() || arrived <= self.paused_at,
+                "no lease is renewed in a pause",
+            )?;
             if !self.revoked.contains(&id) {
                 require(
                     ttl == self.leases.get(&id).map(|lease| lease.ttl),
