@@ -27,7 +27,7 @@ def units(*command: str) -> dict[int, str]:
     )
     graph = json.loads(output)["units"]
     # Macros ignore this setting. Each library that they share with only some programs or tests would have two builds.
-    if any(unit["profile"]["lto"] != "false" for unit in graph):
+    if "--profile" not in command and any(unit["profile"]["lto"] != "false" for unit in graph):
         sys.exit("the debug profile must not set `lto`, not even to off")
 
     @functools.cache
