@@ -27,7 +27,9 @@ pub fn unmark(hash: &str) -> String {
     replace_prefix(hash, MARKED, WRITTEN)
 }
 
-pub(crate) fn is_marked(hash: &str) -> bool {
+/// Returns whether `hash` is marked as local.
+#[must_use]
+pub fn is_marked(hash: &str) -> bool {
     hash.starts_with(MARKED)
 }
 

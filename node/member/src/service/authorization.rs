@@ -7,7 +7,7 @@
 use std::mem;
 
 use quorate_core::Instant;
-use quorate_core::auth::{AuthRevision, Author};
+use quorate_core::auth::{AuthRevision, Author, local_hash};
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::operation::Operation;
@@ -63,16 +63,22 @@ pub fn session_author<S>(token: &str, published: &Published<S>, now: Instant) ->
 }
 
 /// Returns the author of a call with a valid JWT that was issued to `name` at `revision`. `is_for_password` returns
-/// whether it was issued for the password with the given hash.
+/// whether it was issued for the password with the given hash. It is `None` if the token does not name its password.
 ///
 /// # Errors
 /// [`Error::AuthOldRevision`] if the user may have been deleted or given a new password since.
 pub fn signed_author(
     (name, revision): (&str, AuthRevision),
-    is_for_password: impl FnOnce(&str) -> bool,
+    is_for_password: Option<impl FnOnce(&str) -> bool>,
     auth: &Auth,
 ) -> Result<Author, Error> {
-    if revision < auth.revision() && !hash_of(name, auth).is_some_and(is_for_password) {
+    let is_current = revision >= auth.revision();
+    // A token from before a recovery can have any revision, so the password decides. Only a local hash cannot be compared,
+    // because the member that issued the token may have another hash of the same password.
+    let is_valid = is_for_password.map_or(is_current, |is_for_password| {
+        hash_of(name, auth).is_some_and(|hash| is_for_password(hash) || (is_current && local_hash::is_marked(hash)))
+    });
+    if !is_valid {
         return Err(Error::AuthOldRevision);
     }
     Ok(Author::User { name: name.to_owned(), revision })

@@ -143,10 +143,11 @@ impl Signed {
         is_valid.then_some((&*self.name, self.revision))
     }
 
-    /// Returns whether the token was issued for the password with this hash.
+    /// Returns a test of whether the token was issued for the password with a given hash, or `None` if the token does not
+    /// name its password.
     #[must_use]
-    pub fn is_for_password(&self, hash: &str) -> bool {
-        self.fingerprint.as_ref().is_some_and(|known| *known == fingerprint(hash))
+    pub fn password_test(&self) -> Option<impl FnOnce(&str) -> bool> {
+        self.fingerprint.as_ref().map(|known| move |hash: &str| *known == fingerprint(hash))
     }
 }
 

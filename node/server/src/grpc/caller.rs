@@ -135,7 +135,7 @@ impl Server {
                     let signed = caller.signed.get_or_init(|| jwt.verify(token)).as_ref();
                     let signed = signed.ok_or(Error::InvalidAuthToken)?;
                     let user = signed.user().ok_or(Error::InvalidAuthToken)?;
-                    return signed_author(user, |hash| signed.is_for_password(hash), auth);
+                    return signed_author(user, signed.password_test(), auth);
                 }
                 Tokens::None => return Err(Error::InvalidAuthToken),
             },
