@@ -167,6 +167,7 @@ pub mod archive;
 #[cfg(not(feature = "mutants"))]
 pub mod auth;
 pub mod blob;
+pub mod bump;
 pub mod command;
 pub mod entry;
 pub mod error;

@@ -13,7 +13,7 @@ use crate::auth::Author;
 use crate::blob::Source;
 use crate::command::{Command, Origin, Outcome};
 use crate::error::Error;
-use crate::{BootId, FeatureLevel, LogIndex, archive, quota, restore, v2};
+use crate::{BootId, FeatureLevel, LogIndex, archive, bump, quota, restore, v2};
 
 /// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub enum Operation {
     Quota(Box<quota::Command>),
     /// Takes a step in replacing the data with a backup.
     Restore(Box<restore::Command>),
+    /// Raises the counters after a recovery. Its result is [`Outcome::Done`].
+    Bump(Box<bump::Command>),
 }
 
 impl Operation {
@@ -42,6 +44,7 @@ impl Operation {
             Self::Archive(_) => archive::LEVEL,
             Self::Quota(_) => quota::LEVEL,
             Self::Restore(command) => command.level(),
+            Self::Bump(_) => bump::LEVEL,
         }
     }
 
@@ -81,6 +84,12 @@ impl From<quota::Command> for Operation {
 impl From<restore::Command> for Operation {
     fn from(command: restore::Command) -> Self {
         Self::Restore(Box::new(command))
+    }
+}
+
+impl From<bump::Command> for Operation {
+    fn from(command: bump::Command) -> Self {
+        Self::Bump(Box::new(command))
     }
 }
 

@@ -33,6 +33,7 @@ pub mod priority;
 pub mod space;
 
 mod bottleneck;
+mod bump;
 mod client_write;
 mod compactor;
 mod deferred;
@@ -178,6 +179,8 @@ pub struct Replica {
     is_excluded: bool,
     /// The store's revision at the applied index.
     revision: Revision,
+    /// See [`Replica::bumping`].
+    bump: Option<bump::PendingBump>,
     compactor: Compactor,
     level: ClusterLevel,
     restores: Restores,
@@ -191,7 +194,7 @@ pub struct Replica {
 
 crate::at_rest! {
     Replica {
-        temporary: raft_outputs, receiver, is_excluded;
+        temporary: raft_outputs, receiver, is_excluded, bump;
         parts: raft, leading, waiting, proposals, results, publication, reads, polls, leader_requests, leases, membership,
             exclusion, pace, handovers, space, level;
         lasting: config, member, now, status, leader_since, applied, snapshots_sent, hashes,
@@ -247,6 +250,7 @@ impl Replica {
             space: Space::default(),
             is_excluded: false,
             revision: Revision(0),
+            bump: None,
             compactor: Compactor::new(config.auto_compaction, now),
             level: ClusterLevel::default(),
             restores: Restores::default(),
@@ -428,6 +432,7 @@ impl Replica {
             self.proposals.deadline(),
             self.level.deadline(),
             self.publication.deadline(),
+            self.bump_deadline(),
             self.compactor.deadline(),
             self.restore_deadline(),
             self.exclusion_deadline(),
@@ -762,6 +767,7 @@ impl Replica {
         self.retry_reads();
         self.run_leases(out);
         self.run_leader_requests(out);
+        self.run_bump();
         self.run_compactor(out);
         self.run_restore();
         self.publish();

@@ -27,6 +27,7 @@ mod apply;
 mod archive;
 mod auth;
 mod best;
+mod bump;
 mod compact;
 mod copies;
 mod damage;
@@ -350,7 +351,7 @@ impl Store {
     /// Applies committed `entries` in order. Stops before an entry that this build does not support (see
     /// [`io::Batch::too_new`]). `rows` must include the writes of all earlier batches.
     ///
-    /// If clients may restore a backup, divide the entries with [`batches`], and check [`io::Applied::is_restored`].
+    /// If the log may have a restore or a bump, divide the entries with [`batches`], and check [`io::Applied::is_restored`].
     ///
     /// # Panics
     /// If the entries do not directly follow the applied index, if an entry cannot be decoded, or if the commit of a restore

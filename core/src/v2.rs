@@ -214,6 +214,17 @@ impl State {
         writes.extend(self.rows().map(|(key, value)| RowWrite { key, value: Some(value) }));
     }
 
+    /// Raises the index to `index` and discards the history, so that every watch from an earlier index fails. Appends the
+    /// changes of the rows to `writes`. An [unused](State::is_unused) state stays as it is.
+    pub fn skip_to(&mut self, index: u64, writes: &mut Vec<RowWrite>) {
+        if self.is_unused() || index <= self.totals.index {
+            return;
+        }
+        self.totals.index = index;
+        self.history.forget_through(index, writes);
+        writes.extend(self.summary_rows());
+    }
+
     /// Returns the index of the last change to a key or directory.
     #[must_use]
     pub fn index(&self) -> u64 {

@@ -11,8 +11,8 @@ use quorate_core::replica::{Replica, io};
 use quorate_core::rows::MemRows;
 use quorate_core::store::{ReplyLimits, StateHash, Store};
 use quorate_core::{
-    Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Revision, Term, archive, quota, restore,
-    v2,
+    Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Revision, Term, archive, bump, quota,
+    restore, v2,
 };
 
 use crate::support::{config, put_request, recovered};
@@ -70,6 +70,12 @@ fn proposals_keep_their_bytes() {
         (OWN, restore::Command::Pause { id: 4 }.into(), "01 010203 11 07 04 00"),
         (OWN, restore::Command::Check { id: 4, size }.into(), "01 010203 11 08 04 0506 00"),
         (OWN, restore::Command::Watched { id: 4 }.into(), "01 010203 11 09 04 00"),
+        (OWN, bump::Command { bump: bump::Bump::By(4), only_at: None }.into(), "01 010203 12 0004 00 00"),
+        (
+            OWN,
+            bump::Command { bump: bump::Bump::ToClock(4), only_at: Some(Revision(3)) }.into(),
+            "01 010203 12 0104 0106 00",
+        ),
         (OWN, revoke(), "01 010203 0502 00"),
         (OWN, TICK.into(), "01 010203 00 00 06 01010005060e 00 000000 00"),
         (Provenance::Converted(LogIndex(9)), revoke(), "01 000009 0502 00"),

@@ -1,4 +1,4 @@
-//! Tests the commands of an online restore in the store.
+//! Tests the commands of an online restore, and the bump after other recoveries, in the store.
 
 use std::assert_matches;
 
@@ -16,7 +16,7 @@ use quorate_core::restore::{self, Chunk, Failure, Item, Size, Status, WINDOW};
 use quorate_core::rows::MemRows;
 use quorate_core::store::io::Batch;
 use quorate_core::store::{Backup, Change, History, Import, ImportError, LeaseChange, Store, batches};
-use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, quota, v2};
+use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, bump, quota, v2};
 
 use crate::support::put_request;
 
@@ -398,4 +398,26 @@ fn restored_leases_get_distinct_new_ids() {
     assert_eq!(renamed.len(), leases.len());
     assert!(!renamed.contains(&LeaseId(0)) && !renamed.contains(&LeaseId(1)));
     assert_ne!(restore::restored_lease(id, LeaseId((id >> 1 | 1).cast_signed())), LeaseId(0));
+}
+
+#[test]
+fn a_bump_acts_once_keeps_the_keys_and_compacts_their_history() {
+    let mut member = Member::with_keys(&["a", "b"]);
+    let (keys, bytes) = (member.all(), member.store.view().logical_bytes());
+    let command = bump::Command { bump: bump::Bump::ToClock(900), only_at: Some(Revision(5)) };
+    assert!(member.apply(command).is_bumped);
+    assert!(!member.apply(command).is_bumped);
+    member.restart();
+    let view = member.store.view();
+    assert_eq!((view.revision(), view.compacted()), (Revision(900), Revision(900)));
+    assert_eq!((member.all(), view.logical_bytes()), (keys, bytes / 2));
+    assert_eq!(view.auth().revision(), AuthRevision(1_000_001));
+    assert!(view.v2().is_unused());
+    assert_eq!(member.settle(), 4, "each key has one record and one value");
+
+    member.apply(Command::Put(put_request("a", "new")));
+    member.apply(Command::Compact { revision: Revision(901) });
+    let mut other = Member::new();
+    batches(&member.log).for_each(|entries| drop(other.execute(entries)));
+    assert_eq!((other.store.hash(), other.settle()), (member.store.hash(), 4));
 }

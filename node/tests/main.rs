@@ -11,6 +11,7 @@ mod backend_crash;
 mod budget;
 mod certificates;
 mod compression;
+mod counters;
 mod damage;
 mod datadir;
 mod dev;

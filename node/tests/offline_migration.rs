@@ -193,7 +193,7 @@ async fn a_survivor_is_converted_as_a_new_cluster() {
     let folder = tempfile::tempdir().unwrap();
     unpack("etcd/etcd-3.7.1-three.tar.xz", folder.path());
     let mut node = released(folder.path(), 3, PORT).remove(0);
-    node.add_flags(&["--force-new-cluster"]);
+    node.add_flags(&["--force-new-cluster", "--force-new-cluster-bump-revision=0"]);
     node.start();
     node.wait_ready(1);
     check(&node, &[12_973_202_437_825_686_597]).await;

@@ -79,7 +79,7 @@ pub(crate) async fn save(node: &Node, path: &Path) {
     fs::write(path, file).unwrap();
 }
 
-fn plan(node: &Node, file: &Path) -> Restore {
+pub(crate) fn plan(node: &Node, file: &Path) -> Restore {
     plan_with_token(node, file, "etcd-cluster")
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn keys(node: &Node, request: &str, form: &str) -> Value {
     serde_json::from_reader(send(node, &request.replacen(" /", " /v2/keys/", 1), form)).unwrap()
 }
 
-fn with_v2(mut nodes: Vec<Node>, flags: &[&str]) -> Vec<Node> {
+pub(crate) fn with_v2(mut nodes: Vec<Node>, flags: &[&str]) -> Vec<Node> {
     nodes.iter_mut().for_each(|node| node.add_flags(&[&["--enable-v2"], flags].concat()));
     nodes
 }

@@ -115,6 +115,11 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
     }
     if is_read_on(&std::io::stderr()) {
         eprintln!("Restored revision {} into {}.", done.revision.0, options.data_dir.display());
+        if options.is_provisional() {
+            eprintln!(
+                "The cluster raises this revision when it starts. Servers before 0.6.0 need --bump-revision instead."
+            );
+        }
     }
     if done.detached > 0 {
         eprintln!("{} keys referred to a lease that does not exist; they were restored without a lease", done.detached);

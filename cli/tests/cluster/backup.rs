@@ -160,11 +160,10 @@ async fn a_restore_reuses_no_revision_unless_a_flag_asks_for_that() {
     assert_eq!(restore("uncompacted", " --mark-compacted=false"), 2);
     assert_eq!(restore("chosen", " --bump-revision=10"), 12);
 
-    // Several members must agree, and cannot use the clock.
+    // Several members must agree, so only their cluster uses the clock. They do not depend on the data that they replace.
     let pair = " --initial-cluster=default=http://localhost:2380,other=http://localhost:2381";
     assert_eq!(restore("one-of-two", pair), 1_000_000_002);
-    restore("written", &format!("{pair} --bump-revision=1000000005"));
-    shell.fails(&line("written/restored", pair), 1, "--bump-revision 3000000000");
+    assert_eq!(restore("first/restored", pair), 1_000_000_002);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,7 +17,7 @@ use crate::blob::Source;
 use crate::command::{Command, Origin};
 use crate::entry::{Entry, Payload};
 use crate::format::codec;
-use crate::{Blob, LeaseId, archive, quota, restore, v2};
+use crate::{Blob, LeaseId, archive, bump, quota, restore, v2};
 
 const PUT: u8 = 0;
 const LEASE_GRANT: u8 = 4;
@@ -30,6 +30,7 @@ const LAST_V3: u8 = MEMBERS;
 const ARCHIVE: u8 = 15;
 const QUOTA: u8 = 16;
 const RESTORE: u8 = 17;
+const BUMP: u8 = 18;
 /// The tags of [`restore::Command::Commit`] and of the variant after it, which follow [`RESTORE`].
 const RESTORE_COMMIT: u8 = 2;
 const RESTORE_END: u8 = 3;
@@ -48,6 +49,7 @@ impl Encode for Operation {
             Self::Archive(command) => (ARCHIVE, command).encode(encoder),
             Self::Quota(command) => (QUOTA, command).encode(encoder),
             Self::Restore(command) => (RESTORE, command).encode(encoder),
+            Self::Bump(command) => (BUMP, command).encode(encoder),
         }
     }
 }
@@ -60,6 +62,7 @@ impl Decode<Source> for Operation {
             ARCHIVE => <(u8, archive::Command)>::decode(decoder).map(|(_, command)| command.into()),
             QUOTA => <(u8, quota::Command)>::decode(decoder).map(|(_, command)| command.into()),
             RESTORE => <(u8, restore::Command)>::decode(decoder).map(|(_, command)| command.into()),
+            BUMP => <(u8, bump::Command)>::decode(decoder).map(|(_, command)| command.into()),
             _ => Err(DecodeError::Other("unknown operation")),
         }
     }
@@ -85,6 +88,12 @@ impl Entry {
     #[must_use]
     pub fn commits_restore(&self) -> bool {
         matches!(&self.payload, Payload::Command(bytes) if restore_tag(bytes) == Some(RESTORE_COMMIT))
+    }
+
+    /// Returns whether the entry is a [bump](crate::bump). It reads only the first bytes.
+    pub(crate) fn is_bump(&self) -> bool {
+        let Payload::Command(bytes) = &self.payload else { return false };
+        matches!(codec::decode_prefix::<(Provenance, u8)>(bytes), Some((_, BUMP)))
     }
 
     /// Returns the entry without the secret of a login token. The secret affects neither the rows nor the state hash.
@@ -138,7 +147,7 @@ pub(crate) fn clients_origin(proposal: &Blob) -> Option<Origin> {
     let (Provenance::Quorate(origin), tag) = codec::decode_prefix::<(Provenance, u8)>(proposal)? else { return None };
     let may_be_report = match tag {
         RESTORE => restore_tag(proposal) >= Some(RESTORE_END),
-        _ => matches!(tag, PUBLISH..=CLEAR_ALARM | ARCHIVE),
+        _ => matches!(tag, PUBLISH..=CLEAR_ALARM | ARCHIVE | BUMP),
     };
     let is_report =
         may_be_report && codec::decode::<Proposal>(proposal.0.clone()).is_ok_and(|it| it.author == Author::Member);

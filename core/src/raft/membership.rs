@@ -174,6 +174,14 @@ impl Raft {
         self.feature_level_supported_since(0)
     }
 
+    /// Returns [`Raft::feature_level_supported_by_all`] for only the members that are
+    /// [recently active](Raft::recently_active_members).
+    pub(crate) fn feature_level_supported_by_active(&self) -> Option<FeatureLevel> {
+        let peers = &self.leader.as_ref()?.peers;
+        let mut others = self.recently_active_members().into_iter().filter_map(|id| peers.get(&id));
+        others.try_fold(self.config.feature_level_max, |least, peer| Some(least.min(peer.feature_level_max?)))
+    }
+
     /// Returns the number of the next heartbeat round, or `None` if this member is not the leader.
     pub(crate) fn next_round(&self) -> Option<u64> {
         self.leader.as_ref().map(|leader| leader.round + 1)

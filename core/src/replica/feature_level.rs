@@ -146,6 +146,9 @@ impl Replica {
         if current >= BASELINE {
             return None;
         }
+        if let Some(level) = self.level_for_bump() {
+            return Some(level);
+        }
         let supported = self.raft.feature_level_supported_by_all()?;
         if current == NEW_CLUSTER { Some(supported) } else { (supported >= BASELINE).then_some(BASELINE) }
     }

@@ -85,7 +85,7 @@ impl Replica {
         if self.is_paused_for_restore() {
             self.leases.expiry.suspend();
             self.retry_revoking_keep_alives();
-        } else if self.leads() && term == self.status.term {
+        } else if self.leads() && term == self.status.term && !self.is_about_to_bump() {
             self.leases.expiry.promote(self.now);
         }
     }

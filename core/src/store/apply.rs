@@ -73,6 +73,8 @@ pub(super) struct Builder<'a> {
     pub(super) entry_bytes: usize,
     /// The number of keys in the backup, if this batch has restored one.
     pub(super) restored_keys: Option<u64>,
+    /// See [`Batch::is_bumped`].
+    pub(super) is_bumped: bool,
 }
 
 pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Batch {
@@ -100,6 +102,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         reply_bytes: 0,
         entry_bytes: 0,
         restored_keys: None,
+        is_bumped: false,
     };
     let (mut results, mut hashes) = (Vec::new(), Vec::with_capacity(entries.len()));
     let mut too_new = None;
@@ -137,7 +140,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         restores: store.view.restore_summary(),
         is_restored,
     };
-    Batch { applied, events, writes, tombstones, sessions, too_new }
+    Batch { applied, events, writes, tombstones, sessions, is_bumped: builder.is_bumped, too_new }
 }
 
 impl Builder<'_> {

@@ -80,6 +80,7 @@ pub(super) enum Effect {
     Archive,
     Quota,
     Restore,
+    Bump,
 }
 
 impl StateHasher {

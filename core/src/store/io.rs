@@ -25,6 +25,8 @@ pub struct Batch {
     pub tombstones: Option<Tombstones>,
     /// The changes for [`Sessions`](crate::auth::Sessions), in log order.
     pub sessions: Vec<SessionChange>,
+    /// Whether the batch is a [bump](crate::bump) that has skipped revisions. Watchers must then treat the state as restored.
+    pub is_bumped: bool,
     /// Set if an entry raises the feature level above the level that this build supports. That entry and all later ones
     /// were not applied, and the member must stop.
     pub too_new: Option<TooNew>,

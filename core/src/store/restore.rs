@@ -27,9 +27,11 @@ use crate::{Blob, LogIndex, Revision, Ttl};
 const ENDED_MAX: usize = 8;
 
 /// Divides `entries` so that [`Store::execute`] accepts each part. The commit of a restore must be alone, because it reads
-/// the rows of the earlier entries, and the later ones need the restored index.
+/// the rows of the earlier entries, and the later ones need the restored index. A bump must be alone too, because the
+/// revisions of a batch have no gaps.
 pub fn batches(entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
-    entries.chunk_by(|before, after| !before.commits_restore() && !after.commits_restore())
+    let is_alone = |entry: &Entry| entry.commits_restore() || entry.is_bump();
+    entries.chunk_by(move |before, after| !is_alone(before) && !is_alone(after))
 }
 
 impl View {

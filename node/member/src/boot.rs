@@ -44,6 +44,7 @@
 
 use std::io;
 
+use quorate_core::bump::Bump;
 use quorate_core::entry::Recovered;
 use quorate_core::format::wal::Damage;
 use quorate_core::raft::eviction::{EvictedPrefix, StoredLog};
@@ -57,13 +58,15 @@ use crate::disk::Disk;
 use crate::wal::{self, Wal};
 
 mod alone;
+mod bump;
 mod conflict;
 mod log;
 mod restorable;
 #[cfg(test)]
 mod tests;
 
-use alone::{check_has_data, check_may_be_new, expelled, go_on_alone, has_others};
+use alone::{Forcing, check_has_data, check_may_be_new, expelled, go_on_alone, has_others};
+pub use bump::BumpOptions;
 pub use conflict::{Conflict, Inventory, Stamp};
 use conflict::{check_owner, last_index};
 pub use log::{BootOptions, BootResult, OpenedLog, create_log_of, create_restored_log, discard_log, open_log};
@@ -139,6 +142,8 @@ pub struct StartOptions {
     pub forces_new_cluster: bool,
     /// Whether a forced start begins a new timeline in the archive, even if it changes nothing else.
     pub leaves_timeline: bool,
+    /// Decides whether the store's counters rise before the member serves.
+    pub bump: BumpOptions,
     /// The settings of the log's segment files.
     pub wal: wal::Options,
     /// The [memory limit](quorate_core::raft::eviction) of the log. The caller must carry out the driver's
@@ -187,6 +192,8 @@ pub enum StartEvent {
     StateLost(Damage),
     /// The member now forms a cluster by itself. These other members were removed.
     Forced(Vec<NodeId>),
+    /// The store's counters will rise before the member serves, and its history will be compacted.
+    Bumping(Bump),
 }
 
 /// Why a member does not start. Its log and its applied state are unchanged. After [`BootError::Io`] or
@@ -361,16 +368,21 @@ fn recover<S: Storage>(
     let mut config = options.replica;
     config.publish.iter_mut().for_each(|record| record.id = boot.member);
     if options.forces_new_cluster && opened.result == BootResult::Opened {
-        if storage.is_force_spent()? && has_others(&opened.recovered, &applier.members(), applier.applied()) {
+        let is_spent = storage.is_force_spent()?;
+        if is_spent && has_others(&opened.recovered, &applier.members(), applier.applied()) {
             return Err(BootError::ForceSpent);
         }
         let own = config.publish.as_ref().expect("a member that is forced to go on alone says who it is");
         // These commands need their own boot ID, because the replica also numbers its proposals from 1. The spare
         // incarnation is random at every start, and unused because the log already exists.
         let boot_id = crate::archive::forced_boot(BootId(boot.incarnation.0));
-        let others =
-            go_on_alone(&mut opened, &applier.published().view, applier.applied(), own, boot_id, leaves_timeline)?;
+        let bump = options.bump.of_forced_start(&opened.recovered, &applier.members(), applier.applied(), is_spent);
+        let forcing = Forcing { own, boot_id, leaves_timeline, bump };
+        let others = go_on_alone(&mut opened, &applier.published().view, applier.applied(), forcing)?;
         report(StartEvent::Forced(others));
+        if let Some(bump) = bump {
+            report(StartEvent::Bumping(bump));
+        }
     }
     // After a crash before this line, the flag acts again. That loses nothing, because the member has not served yet.
     storage.set_force_spent(options.forces_new_cluster)?;
@@ -389,9 +401,17 @@ fn recover<S: Storage>(
         view.alarms().collect(),
         view.feature_level(),
     );
+    let to_clock = Bump::ToClock(options.bump.clock);
+    let replica = match options.bump.provisional {
+        Some(provisional) => replica.bumping(provisional, to_clock),
+        None => replica,
+    };
+    if replica.is_about_to_bump() {
+        report(StartEvent::Bumping(to_clock));
+    }
     let mut ages = storage.ages();
     if let Some(ages) = ages.as_mut().filter(|_| options.forces_new_cluster) {
-        // The later revisions may be lost, and new writes then get their numbers.
+        // The later revisions may be lost, and without a bump new writes get their numbers.
         ages.samples.retain(|(revision, _)| *revision <= view.revision());
     }
     let replica = replica.with_ages(ages);

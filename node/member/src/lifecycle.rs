@@ -266,6 +266,8 @@ impl Lifecycle {
             }
             // The store is empty, and nothing keeps clients away from it yet.
             Step::Storing { .. } if replica.is_about_to_await_restore() => None,
+            // Clients may have seen the store's revisions in a lost cluster.
+            Step::Storing { .. } if replica.is_about_to_bump() => None,
             Step::Storing { commit } if raft.durable() >= commit => {
                 Some(Step::Acknowledging { heartbeats: raft.heartbeats_answered() })
             }

@@ -128,6 +128,8 @@ pub struct MemberConfig {
     pub(crate) leader_priority: u64,
     /// Whether this member restarts as a one-member cluster with its data. (etcd: `--force-new-cluster`)
     pub(crate) forces_new_cluster: bool,
+    /// The amount that a forced start adds to the revision, unless the member chooses it.
+    pub(crate) forced_bump: Option<u64>,
     /// Whether membership changes that could cause a loss of quorum are rejected.
     pub(crate) strict_reconfig_check: bool,
     /// The maximum number of learners in the cluster.

@@ -12,6 +12,8 @@
 //! <data-dir>/member/kv.damaged-<n>/  an unused applied state, kept for an operator to inspect and remove
 //! <data-dir>/member/expendable/      exists if a rebuild may delete the data to make room, instead of moving it aside
 //! <data-dir>/member/forced           exists while `--force-new-cluster` is spent (see forced.rs)
+//! <data-dir>/member/original         text: identifies the directory of the last start, so that a copy is recognized
+//! <data-dir>/member/provisional-revision  text: the revision that a restored cluster raises (see provisional.rs)
 //! <data-dir>/member/awaits-restore   exists if the first start found the cluster's history in the archive (see awaited.rs)
 //! <data-dir>/member/differs          text: how the state of a migrating member differs from etcd's
 //! <data-dir>/member/etcd-log/        etcd's recent entries, which a migrating member may have to pass on
@@ -57,6 +59,8 @@ mod inventory;
 mod lock;
 mod log_dir;
 mod log_owner;
+mod original;
+mod provisional;
 mod restored_cluster;
 
 /// The newest format that this build reads and writes. Format 2 may have compressed tables.
@@ -391,6 +395,7 @@ impl Storage for &DataDir {
 
     fn stamp(&mut self, stamp: Stamp) {
         self.write_stamp(stamp);
+        self.mark_original();
     }
 
     fn ages(&mut self) -> Option<RevisionAges> {

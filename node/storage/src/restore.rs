@@ -27,7 +27,7 @@ use crate::snapshot_file::{Check, DiskFile, FileError};
 
 mod bump;
 
-pub use self::bump::unseen_revision;
+pub use self::bump::{revision_clock, unseen_revision};
 
 /// A restore reports its progress in about this many steps, because a report costs as much as writing a small row.
 const PROGRESS_STEPS: u64 = 10_000;
@@ -60,19 +60,6 @@ pub enum RestoreError {
     /// The directory for the log exists. (etcd's text)
     #[error("wal-dir {0:?} exists")]
     WalDir(PathBuf),
-    /// The default bump would reuse revisions of the data that the restore replaces.
-    #[error(
-        "{} has reached revision {reached}, probably after an earlier restore, so its clients would miss changes. \
-         Restore every member with --bump-revision {needed}", data_dir.display()
-    )]
-    RevisionReused {
-        /// The data directory that the target will replace.
-        data_dir: PathBuf,
-        /// Its revision.
-        reached: i64,
-        /// A sufficient bump.
-        needed: u64,
-    },
     /// The cluster configuration is invalid.
     #[error(transparent)]
     Cluster(#[from] ConfigError),
@@ -236,10 +223,11 @@ fn make(
         data_dir.keep_log_in(wal_dir)?;
     }
     let mut plan = file.import(RESTORED_LOG_START.0, RESTORED_LOG_START.1)?;
-    plan.bump = options.bump.map_or_else(|| bump::choose(file, plan.floor, options), Ok)?;
+    let mut v2 = file.v2()?;
+    options.raise_counters(file, &mut plan, &mut v2)?;
     let mut filling = FjallBackends::new(&data_dir.kv(), Options::default())?.fill(UNNAMED)?;
     let (mut written, mut next_report) = (0, 0);
-    let imported = import(file, &plan, None, &file.v2()?, &mut |key, value| {
+    let imported = import(file, &plan, None, &v2, &mut |key, value| {
         written += (key.len() + value.len()) as u64;
         if written >= next_report {
             next_report = written + file.bytes() / PROGRESS_STEPS;
@@ -254,6 +242,9 @@ fn make(
     let InitialCluster { cluster, member, ref members } = options.initial_cluster;
     // A flag from an earlier recovery would split this member from the others.
     data_dir.mark_forced(members.len() > 1)?;
+    if options.is_provisional() {
+        data_dir.mark_provisional(imported.revision)?;
+    }
     let (incarnation, placeholder) = name_state(&data_dir, cluster, imported.hash)?;
     let voters = members.iter().map(|member| member.id).collect();
     let boot = BootOptions { cluster, member, voters, incarnation, joins: false, active_configs: None };

@@ -21,6 +21,7 @@ use crate::plan::swarm::{Setup, Stream, named_stream};
 mod alarms;
 pub(super) mod backup;
 mod cluster;
+mod counters;
 mod damage;
 mod delays;
 mod disaster;
@@ -62,6 +63,8 @@ pub(super) const TRIALS: &[Test<Disaster>] = tests! {
     "leftover" => OnCluster { one_in: 12, run: rebuild::with_leftover_flag },
     /// The NOSPACE alarm of a quota ends once the store is well below that quota. An operator's alarm stays.
     "alarms" => OnCluster { one_in: 6, run: alarms::run },
+    /// A cluster that is forced or restored repeatedly from the same data serves no revision that a client has seen.
+    "counters" => OnCluster { one_in: 12, run: counters::run },
 };
 
 /// Runs the trials that the seed chooses, at the end of a run.

@@ -367,6 +367,10 @@ impl Reference {
                             Ok(()) => self.execute_restore(now, *command, entry.index)?,
                             Err(error) => Err(error),
                         },
+                        Operation::Bump(_) => {
+                            return Err(Oracle::Reference
+                                .violation("a cluster that has lost nothing bumps its revision".to_owned()));
+                        }
                         other => {
                             return Err(Oracle::Reference.violation(format!("the model lacks {other:?}")));
                         }

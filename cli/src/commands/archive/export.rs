@@ -197,7 +197,7 @@ impl Show for Summary<'_> {
         let file = shell::word(file);
         out.line(format!("Exported revision {revision} with {keys} keys, as of {time}"));
         out.line(format!("To restore it, run: quoratectl restore {file}"));
-        out.line(format!("The offline \"snapshot restore\" needs --bump-revision {bump} --mark-compacted."));
+        out.line(format!("With etcdutl, \"snapshot restore\" needs --bump-revision {bump} --mark-compacted."));
     }
 
     fn json(&self, _style: Style) -> Option<String> {

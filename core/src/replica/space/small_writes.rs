@@ -38,7 +38,11 @@ impl SmallWrites {
             Operation::V3(Command::Put(put)) if put.ignore_value => return false,
             Operation::V3(Command::Txn(txn)) if copies_value(txn) => return false,
             Operation::V3(Command::Txn(txn)) if !txn.compare.is_empty() => GUARDED_BYTES_MIN,
-            Operation::V3(_) | Operation::Archive(_) | Operation::Quota(_) | Operation::Restore(_) => BYTES_MIN,
+            Operation::V3(_)
+            | Operation::Archive(_)
+            | Operation::Quota(_)
+            | Operation::Restore(_)
+            | Operation::Bump(_) => BYTES_MIN,
             Operation::V2(_) => return false,
         };
         let cost = bytes_min.max(codec::encoded_len(operation) as u64);

@@ -262,8 +262,11 @@ impl Builder<'_> {
 
     /// Increments the auth revision after a change to users or roles.
     fn changed(&mut self) {
-        let auth = self.change();
-        auth.revision = AuthRevision(auth.revision.0 + 1);
+        self.set_auth_revision(AuthRevision(self.state().revision.0 + 1));
+    }
+
+    pub(in crate::store) fn set_auth_revision(&mut self, revision: AuthRevision) {
+        self.change().revision = revision;
         self.write_state();
     }
 

@@ -50,7 +50,7 @@ impl<B: Backends> Applier<B> {
             }));
         }
         let (revision, compacted) = (batch.applied.revision, batch.applied.compacted);
-        if batch.applied.is_restored {
+        if batch.applied.is_restored || batch.is_bumped {
             return self.watch(now, watch::Input::Restored { revision, compacted }, effects);
         }
         self.hub.publish_large(now, batch, view, rows, &mut self.hub_outputs);

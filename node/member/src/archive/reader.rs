@@ -70,7 +70,7 @@ pub enum ReadError {
     /// The cluster had a feature level that this build does not support.
     #[error("the archive has feature level {0}, which needs a newer version of Quorate")]
     TooNew(FeatureLevel),
-    /// The target is one of the revisions that an online restore has skipped, on its way to this revision.
+    /// The target is one of the revisions that a restore has skipped, on its way to this revision.
     #[error("the cluster never had this revision, because a restore skipped to revision {0}")]
     Skipped(Revision),
     /// The changes to observe include an online restore, which has no events.

@@ -31,7 +31,7 @@ pub(super) enum ReplayError {
     Backend(#[from] BackendError),
     #[error(transparent)]
     TooNew(#[from] TooNew),
-    /// A restore has moved the store from below the target to this revision.
+    /// A restore or a bump has moved the store from below the target to this revision.
     #[error("a restore has skipped to revision {0}")]
     Skipped(Revision),
 }
@@ -96,7 +96,9 @@ impl<B: Backend> Restored<B> {
         }
         match self.point.revision {
             reached if reached == revision => Ok(()),
-            reached if Some(reached) == self.store.view().restore().revision() => Err(ReplayError::Skipped(reached)),
+            reached if reached > revision && reached == self.store.view().compacted() => {
+                Err(ReplayError::Skipped(reached))
+            }
             _ => Err(Damage::Mismatch.into()),
         }
     }

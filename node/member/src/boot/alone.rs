@@ -1,8 +1,9 @@
 //! Turns a member into a single-member cluster that keeps everything in its log and state. (etcd:
 //! `--force-new-cluster`)
 //!
-//! The member appends a configuration in which it is the only voter, followed by commands that remove the other
-//! members' records. As the only voter, it then commits these entries and all earlier ones.
+//! The member appends a configuration in which it is the only voter, followed by commands that
+//! [raise its counters](super::bump) and remove the other members' records. As the only voter, it then commits these
+//! entries and all earlier ones.
 //!
 //! The flag acts once, because it is easily left in a unit file. A start with the flag *spends* it, and only a start
 //! without it makes it usable again. While it is spent, a member that has other members refuses to start with it.
@@ -11,6 +12,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use quorate_core::auth::Author;
+use quorate_core::bump::{self, Bump};
 use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, Recovered, RecoveryState};
 use quorate_core::format::codec;
@@ -59,19 +61,30 @@ pub(super) fn has_others(log: &Recovered, members: &Members, applied: LogIndex) 
     members.iter().map(|member| member.id).chain(configured).any(|id| id != log.identity.member)
 }
 
-fn latest_config(entries: &[Entry]) -> Option<&Configuration> {
+pub(super) fn latest_config(entries: &[Entry]) -> Option<&Configuration> {
     entries.iter().rev().find_map(|entry| match &entry.payload {
         Payload::Config(config) => Some(config),
         Payload::Empty | Payload::Command(_) => None,
     })
 }
 
+/// The parameters of a forced start.
+#[derive(Clone, Copy)]
+pub(super) struct Forcing<'a> {
+    /// This member's record from the command line, which supplies its peer URLs.
+    pub(super) own: &'a Member,
+    /// Identifies the commands. It must not have been used before.
+    pub(super) boot_id: BootId,
+    /// The member could be a copy that would continue and prune the timeline of the original.
+    pub(super) leaves_timeline: bool,
+    /// How the store's counters rise, if they do.
+    pub(super) bump: Option<Bump>,
+}
+
 /// Makes the owner of `opened` the only member, and returns the IDs of the other members. Does nothing if it is already
-/// the only member and its peer URLs are unchanged, unless it `leaves_timeline`. It could then be a copy that would continue
-/// and prune the timeline of the original.
+/// the only member, its peer URLs are unchanged, and it needs neither a new timeline nor a bump.
 ///
-/// `view` is the state at index `applied`. `own` is this member's record from the command line, and supplies its
-/// peer URLs. `boot_id` identifies the commands and must not have been used before.
+/// `view` is the state at index `applied`.
 ///
 /// # Errors
 /// The log cannot be written.
@@ -79,9 +92,7 @@ pub(super) fn go_on_alone<D: Disk>(
     opened: &mut OpenedLog<D>,
     view: &View,
     applied: LogIndex,
-    own: &Member,
-    boot_id: BootId,
-    leaves_timeline: bool,
+    Forcing { own, boot_id, leaves_timeline, bump }: Forcing<'_>,
 ) -> Result<Vec<NodeId>, BootError> {
     let Recovered { identity, hard_state, start_index, start_term, config, entries, .. } = &mut opened.recovered;
     let (id, members) = (identity.member, view.members());
@@ -101,7 +112,7 @@ pub(super) fn go_on_alone<D: Disk>(
     let last_change = unapplied.rev().find_map(|entry| member_change(&entry.payload));
     let is_repeated = last_change.is_some_and(|(provenance, change)| is_forced(provenance) && change == update);
     let is_alone = *latest == alone && identity.recovery_state == RecoveryState::Normal;
-    if is_alone && (is_repeated || (others.is_empty() && !has_moved)) && !leaves_timeline {
+    if is_alone && (is_repeated || (others.is_empty() && !has_moved)) && !leaves_timeline && bump.is_none() {
         return Ok(Vec::new());
     }
 
@@ -115,7 +126,11 @@ pub(super) fn go_on_alone<D: Disk>(
     // Use a new term, because this log lacks any entries that the other members have written since.
     let term = hard_state.term.max(last_term).next();
     let departure = may_have_timeline.then(|| archive::Command::SetTimeline(term, None).into());
-    let operations = changes.map(|change| Operation::V3(Command::Members(change))).chain(departure);
+    // No other member is left that could run an older build.
+    let bumps = bump.into_iter().flat_map(|bump| {
+        [Operation::V3(Command::RaiseFeatureLevel(bump::LEVEL)), bump::Command { bump, only_at: None }.into()]
+    });
+    let operations = bumps.chain(changes.map(|change| Operation::V3(Command::Members(change)))).chain(departure);
     let commands = (1..).zip(operations).map(|(sequence, operation)| {
         let origin = Origin { member: id, boot_id, sequence };
         Payload::Command(codec::encode(&Proposal::new(Provenance::Quorate(origin), operation, Author::Member)))

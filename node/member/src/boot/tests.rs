@@ -267,6 +267,8 @@ mod prepared {
         }
     }
 
+    const CLOCK: u64 = 5_000_000_000;
+
     struct Prepared {
         disk: CrashDisk,
         state: State,
@@ -319,13 +321,30 @@ mod prepared {
             let records = entries[..logged].iter().cloned().map(Record::Entry);
             wal.append(&[Record::HardState(hard_state)].into_iter().chain(records).collect::<Vec<_>>()).unwrap();
             wal.sync().unwrap();
-            let mut rows = MemRows::default();
-            let mut store = Store::load(NodeId(1), &rows).unwrap();
-            for entry in entries[..applied].chunks(1) {
-                let writes = store.execute(entry, &rows).writes;
+            let mut prepared = Self { disk: wal.into_disk(), state: State::default(), is_force_spent: false };
+            prepared.apply(&entries[..applied]);
+            prepared
+        }
+
+        fn apply(&mut self, entries: &[Entry]) {
+            let rows = &mut self.state.0;
+            let mut store = Store::load(NodeId(1), rows).unwrap();
+            for entry in entries.chunks(1) {
+                let writes = store.execute(entry, rows).writes;
                 rows.write(&writes);
             }
-            Self { disk: wal.into_disk(), state: State(rows), is_force_spent: false }
+        }
+
+        /// Forces a start, and returns its bump.
+        fn force(&mut self, bump: BumpOptions) -> Option<Bump> {
+            let mut reported = None;
+            let started = start(self, StartOptions { bump, ..start_options(true) }, &mut |event| {
+                if let StartEvent::Bumping(bump) = event {
+                    reported = Some(bump);
+                }
+            });
+            self.disk = started.unwrap().wal.into_disk();
+            reported
         }
 
         /// Starts the member, and returns what became of its log and the members that a forced start removed.
@@ -350,6 +369,7 @@ mod prepared {
             begins_with_majority: false,
             forces_new_cluster,
             leaves_timeline: false,
+            bump: BumpOptions { clock: CLOCK, ..BumpOptions::default() },
             log_memory_bytes: u64::MAX,
             wal: OPTIONS,
             applier: applier::Config {
@@ -482,6 +502,32 @@ mod prepared {
     }
 
     #[test]
+    fn a_forced_start_bumps_once_and_only_if_it_may_lack_committed_entries() {
+        let plain = start_options(true).bump;
+        let with_amount = |amount| BumpOptions { forced_amount: Some(amount), ..plain };
+        let shrinking = Configuration { outgoing: voters(1..=3).voters, ..voters(1..=2) };
+        let with_learners = Configuration { learners: voters(2..=3).voters, ..voters(1..=1) };
+        let to_clock = Some(Bump::ToClock(CLOCK));
+        for (config, options, expected) in [
+            (voters(1..=3), plain, to_clock),
+            (voters(2..=3), plain, to_clock),
+            (shrinking, plain, to_clock),
+            (voters(1..=2), plain, None),
+            (with_learners, plain, None),
+            (voters(1..=2), BumpOptions { is_copy: true, ..plain }, to_clock),
+            // A crash has left only the configuration of a forced start.
+            (voters(1..=1), plain, to_clock),
+            (voters(1..=3), with_amount(0), None),
+            (voters(1..=3), with_amount(9), Some(Bump::By(9))),
+            (voters(1..=2), with_amount(9), Some(Bump::By(9))),
+        ] {
+            let mut prepared = Prepared::new(vec![bootstrap(), Payload::Config(config.clone())], 2, 1);
+            assert_eq!(prepared.force(options), expected, "{config} {options:?}");
+            assert_eq!(prepared.force(BumpOptions { is_copy: false, ..options }), None, "{config} {options:?}");
+        }
+    }
+
+    #[test]
     fn a_forced_start_also_removes_members_that_only_unapplied_entries_add() {
         let add = MemberChange::Add { member: member(4), learners_max: 1, strict: false };
         let promote = MemberChange::Promote { id: NodeId(4), strict: false };
@@ -491,8 +537,7 @@ mod prepared {
 
         // Once the changes are applied, forcing the start again appends nothing.
         let log = wal::read(&mut prepared.disk).unwrap();
-        let writes = Store::load(NodeId(1), &prepared.state.0).unwrap().execute(&log.entries, &prepared.state.0).writes;
-        prepared.state.0.write(&writes);
+        prepared.apply(&log.entries);
         assert_eq!(prepared.start(true).unwrap().1, []);
         assert_eq!(wal::read(&mut prepared.disk).unwrap().entries, log.entries);
     }

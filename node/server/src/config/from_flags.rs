@@ -84,6 +84,9 @@ impl MemberConfig {
             leader_priority: flags.uint("leader-priority"),
             begins_with_majority: flags.bool("initial-cluster-majority"),
             forces_new_cluster: flags.bool("force-new-cluster"),
+            forced_bump: Some("force-new-cluster-bump-revision")
+                .filter(|name| flags.is_set(name))
+                .map(|name| flags.uint(name)),
             strict_reconfig_check: flags.bool("strict-reconfig-check"),
             learners_max: u32::try_from(flags.int("max-learners").max(0)).unwrap_or(u32::MAX),
             heartbeat: Duration::from_millis(heartbeat_ms),

@@ -346,6 +346,10 @@ pub const GROUPS: &[Group] = &[
             "Remove all other members, and start as a one-member cluster with this member's data. Stop the other \
              members first, and remove the flag afterwards. The flag acts once: a member that has gained other \
              members since then refuses to start with it."),
+        served("force-new-cluster-bump-revision", Uint, "0",
+            "The amount that --force-new-cluster adds to the revision. If omitted, a member that may lack writes raises \
+             its revision to a number of 14 digits, so that no watch misses a change. An explicit 0 keeps the revision \
+             and the history, as etcd does."),
         served("unsafe-no-fsync", Bool, "false",
             "Do not sync the write-ahead log to disk. A power failure can lose acknowledged writes."),
     ]),

@@ -9,7 +9,9 @@ use quorate_core::format::wal::Damage;
 use quorate_core::request::Member as MemberInfo;
 use quorate_core::{BootId, Incarnation, Instant, LogIndex, NodeId, raft, replica, watch};
 use quorate_etcd::initial_cluster::InitialMember;
-use quorate_member::boot::{self, BootError, BootOptions, BootResult, Conflict, StartEvent, StartOptions, Started};
+use quorate_member::boot::{
+    self, BootError, BootOptions, BootResult, BumpOptions, Conflict, StartEvent, StartOptions, Started,
+};
 use quorate_member::lifecycle::admission_timeout;
 use quorate_member::peer::applicant::Joined;
 use quorate_member::sizing::Sizes;
@@ -19,6 +21,7 @@ use quorate_storage::datadir::DataDir;
 use quorate_storage::file_disk::FileDisk;
 use quorate_storage::fjall::FjallBackends;
 use quorate_storage::offline::salvage_members;
+use quorate_storage::restore::revision_clock;
 use quorate_storage::room::Room;
 use quorate_system::memory::Memory;
 use quorate_tls::Connector;
@@ -157,6 +160,11 @@ fn log(event: StartEvent) {
         StartEvent::Forced(others) => {
             let removed = others.iter().map(|id| format!("{:x}", id.0)).collect::<Vec<_>>().join(", ");
             warn!(removed, "forcing a new cluster with this member as its only member");
+        }
+        StartEvent::Bumping(_) => {
+            warn!(
+                "raising the revision and compacting the history, because clients may have seen writes that are lost"
+            );
         }
         StartEvent::StateLost(missing) => {
             warn!(
@@ -310,6 +318,12 @@ fn options(
         forces_new_cluster: config.forces_new_cluster,
         // A forced member may be a copy, so it gets a timeline of its own. A leftover flag must not cause another one.
         leaves_timeline: config.archive.is_some() && !data_dir.was_forced_here(),
+        bump: BumpOptions {
+            clock: revision_clock(),
+            forced_amount: config.forced_bump,
+            is_copy: data_dir.is_copy(),
+            provisional: data_dir.provisional_revision(),
+        },
         wal: data_dir.log_options(),
         log_memory_bytes: sizes.log_memory_bytes,
         now: Instant::default(),

@@ -1,7 +1,6 @@
 //! The mark that `--force-new-cluster` is [spent](quorate_member::boot::Storage::is_force_spent). Its text identifies the
 //! directory, so that a forced copy can be told from its original.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -34,9 +33,7 @@ impl DataDir {
 
     /// Returns a text that differs for a copy of this directory, unless the whole machine was cloned.
     fn place(&self) -> io::Result<String> {
-        let (metadata, path) = (self.member.metadata()?, self.member.canonicalize()?);
-        let created = metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
         let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default();
-        Ok(format!("{} {} {} {machine}", path.display(), metadata.ino(), created.unwrap_or_default().as_nanos()))
+        Ok(format!("{} {} {machine}", self.member.canonicalize()?.display(), self.inode()?))
     }
 }

@@ -114,6 +114,7 @@ impl Case {
             begins_with_majority: false,
             forces_new_cluster: false,
             leaves_timeline: false,
+            bump: quorate_member::boot::BumpOptions::default(),
             log_memory_bytes: u64::MAX,
             wal: wal::Options { segment_bytes: 1_024 },
             applier: applier_config(rng),

@@ -114,7 +114,8 @@ impl Storage for SimStorage<'_> {
     }
 }
 
-/// Whether a member starts with `--force-new-cluster`, `--archive` and `--await-restore`, the memory that it finds, and its priority.
+/// Whether a member starts with `--force-new-cluster`, `--archive` and `--await-restore`, the memory that it finds, its
+/// priority, and the facts for a bump.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Flags {
     pub(crate) forces_new_cluster: bool,
@@ -122,6 +123,7 @@ pub(crate) struct Flags {
     pub(crate) awaits_restore: bool,
     pub(crate) memory: Memory,
     pub(crate) leader_priority: u64,
+    pub(crate) bump: boot::BumpOptions,
 }
 
 impl Process {
@@ -142,7 +144,7 @@ impl Process {
     /// `observe` receives the replica and its leases before the first step.
     pub(crate) fn start_with(
         start: &Start<'_>,
-        Flags { forces_new_cluster, is_archived, awaits_restore, memory, leader_priority }: Flags,
+        Flags { forces_new_cluster, is_archived, awaits_restore, memory, leader_priority, mut bump }: Flags,
         (disk, backends): (&SimDisk, &SimBackends),
         rng: &mut Rng,
         following: Option<&following::Options>,
@@ -161,12 +163,16 @@ impl Process {
             history_bytes_max: knobs.history_bytes_max,
             seed: rng.next_u64(),
         };
+        if start.level < quorate_core::bump::LEVEL {
+            bump = boot::BumpOptions { forced_amount: Some(0), ..Default::default() };
+        }
         let options = StartOptions {
             boot: BootOptions { cluster: CLUSTER, member, voters, incarnation, joins, active_configs },
             is_excluded: start.is_excluded,
             begins_with_majority: start.begins_with_majority,
             forces_new_cluster,
             leaves_timeline: is_archived,
+            bump,
             log_memory_bytes: sizes.log_memory_bytes,
             wal: wal::Options { segment_bytes: u32::try_from(knobs.segment_bytes).expect("small segments") },
             applier: applier::Config {

@@ -8,7 +8,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, Instant, NodeId};
-use quorate_member::boot::BootError;
+use quorate_member::boot::{BootError, BumpOptions};
 use quorate_member::rpc::Rpc;
 use quorate_member::service::Method;
 use quorate_member::status::Status;
@@ -31,6 +31,10 @@ const TICK: Nanos = 10 * MILLI;
 const TURNS_MAX: usize = 6;
 /// The time within which a cluster must do anything that it can do at all.
 pub(super) const TIMEOUT: Nanos = 60 * SECOND;
+
+/// The reading of the clock for revisions when a trial begins, and the time of one of its ticks.
+pub(super) const REVISION_CLOCK_START: u64 = 20_000_000_000_000;
+const REVISION_TICK: Nanos = MILLI / 100;
 
 type Answers = BTreeMap<u64, Result<Bytes, Status>>;
 
@@ -78,6 +82,8 @@ pub(in crate::modes) struct TrialCluster {
     pub(super) steps: Vec<String>,
     /// Members start with `--force-new-cluster`.
     pub(super) forces_new_cluster: bool,
+    /// The facts for a bump with which members start. The cluster supplies the clock.
+    pub(super) bump: BumpOptions,
     /// The highest feature level of the build that members start with.
     pub(super) level: FeatureLevel,
     /// The settings with which members start.
@@ -110,6 +116,7 @@ impl TrialCluster {
             acknowledged: BTreeMap::new(),
             steps: Vec::new(),
             forces_new_cluster: false,
+            bump: BumpOptions::default(),
             level: FEATURE_LEVEL,
             policies: Policies { quota_bytes: None, auto_compaction: None, ..setup.policies },
             rng: Rng::new(rng.next_u64()),
@@ -202,9 +209,10 @@ impl TrialCluster {
             now: Instant(self.now),
         };
         let Disks { log, state } = &node.disks;
+        let bump = BumpOptions { clock: REVISION_CLOCK_START + self.now / REVISION_TICK, ..self.bump };
         let mut process = Process::start_with(
             &start,
-            Flags { forces_new_cluster: self.forces_new_cluster, ..Flags::default() },
+            Flags { forces_new_cluster: self.forces_new_cluster, bump, ..Flags::default() },
             (log, state),
             &mut self.rng,
             None,

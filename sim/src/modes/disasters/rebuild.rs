@@ -11,7 +11,7 @@ use quorate_member::boot::{BootError, BootOptions, create_restored_log};
 use quorate_member::survivor::{Condition, NoChoice, Survivor, choose};
 use quorate_member::wal;
 
-use super::cluster::{Disks, TIMEOUT, TrialCluster};
+use super::cluster::{Disks, REVISION_CLOCK_START, TIMEOUT, TrialCluster};
 use super::damage::Damage;
 use super::disaster::{OBSERVATION, prepare, try_start};
 use super::{Outcome, backup, below};
@@ -62,6 +62,9 @@ pub(super) fn from_survivor(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcom
     }
     cluster.await_serving()?;
     let forced = cluster.process(member).published().applied;
+    let (voters, revision) = (cluster.nodes.len(), cluster.process(member).published().view.revision());
+    let is_bumped = revision.0.unsigned_abs() >= REVISION_CLOCK_START;
+    require!(is_bumped == (voters > 2), "the survivor of {voters} voters continues at revision {revision}");
     cluster.write(2)?;
     cluster.check_data()?;
     let listed: Vec<_> = cluster.process(member).store().members().iter().map(|record| record.id).collect();
@@ -198,7 +201,7 @@ fn check_stays_out(cluster: &mut TrialCluster, member: usize) -> Outcome {
 }
 
 /// Replaces a member's data by the imported `rows`, and starts it.
-fn restore(cluster: &mut TrialCluster, member: usize, rows: &MemRows, rng: &mut Rng) -> Outcome {
+pub(super) fn restore(cluster: &mut TrialCluster, member: usize, rows: &MemRows, rng: &mut Rng) -> Outcome {
     cluster.steps.push(format!("{member} is restored", member = Name(member)));
     let voters = cluster.nodes.iter().map(|node| node.id).collect();
     let node = &mut cluster.nodes[member];

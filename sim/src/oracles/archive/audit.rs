@@ -102,7 +102,7 @@ impl Audit<'_> {
         let restored = match archive::restore(timeline, target, &mut self.objects, &mut backends) {
             Err(ReadError::Unrestorable { ranges, .. }) => return Ok(Err(ranges)),
             Err(ReadError::Skipped(after)) => {
-                let before = self.writers_of(timeline.id()).find_map(|it| it.restores.get(&after).copied());
+                let before = self.writers_of(timeline.id()).find_map(|it| it.before_skip(after));
                 let is_skipped =
                     matches!(target, Target::Revision(it) if before.is_some_and(|before| before < it && it < after));
                 require!(is_skipped, "{target} is refused as skipped by a restore at {after}");

@@ -23,6 +23,8 @@ pub(crate) struct History {
     pub(super) changes: BTreeMap<Revision, Vec<KeyChange>>,
     /// The revision of each online restore, with the last revision before it. Its changes replace all keys.
     pub(super) restores: BTreeMap<Revision, Revision>,
+    /// The revision of each bump, with the last revision before it. It changes no key.
+    bumps: BTreeMap<Revision, Revision>,
     /// The timelines that the cluster has changed.
     pub(crate) timelines: BTreeSet<Id>,
     /// The timelines to which the cluster has uploaded a segment or a part of a base.
@@ -38,6 +40,11 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn revision(&self) -> Revision {
         self.changes.keys().next_back().copied().unwrap_or(Revision(1))
+    }
+
+    /// Returns the last revision before `revision`, if a restore or a bump has skipped from there to `revision`.
+    pub(super) fn before_skip(&self, revision: Revision) -> Option<Revision> {
+        self.restores.get(&revision).or(self.bumps.get(&revision)).copied()
     }
 
     /// Copies the new revisions of the reference model.
@@ -94,6 +101,11 @@ impl History {
                         self.changes.insert(self.revision().next(), deletes);
                     }
                 }
+            }
+            Operation::Bump(command) => {
+                let revision = command.bump.raise_revision(self.revision());
+                self.bumps.insert(revision, self.revision());
+                self.changes.insert(revision, Vec::new());
             }
             _ => {}
         }
