@@ -18,7 +18,7 @@ use crate::store::apply::Builder;
 use crate::store::quota::LogicalSize;
 use crate::store::rows::{self, Bank, CompactionCursor, LeaseRow};
 use crate::store::{AuthState, LeaseChange, User, import, lease};
-use crate::{Blob, LeaseId, Revision, v2};
+use crate::{Blob, LeaseId, Revision, bump, v2};
 
 /// The parts of a backup other than its keys.
 #[derive(Default)]
@@ -98,16 +98,20 @@ impl Builder<'_> {
         }
         let view = &self.store.view;
         let replaced_users = replaces_users || !view.auth.is_enabled();
+        // The commits of release 0.5.0, which have no pause, must keep their effect.
+        let replaces_lost_cluster = view.restore.is_paused() && lowest > Revision(0);
         let mut auth_rows = Vec::new();
         if replaced_users {
             // A token from before the restore must not count as current.
             auth.revision = AuthRevision(auth.revision.max(view.auth.revision()).0 + 1);
+            if replaces_lost_cluster {
+                auth.revision = bump::auth_revision(auth.revision);
+            }
             import::users(&auth, &mut auth_rows).map_err(|error| error.0)?;
         }
         // A watcher that is up to date waits for the next revision, so that one must be compacted too.
         let revision = lowest.max(view.revision.next().next()).max(stage.newest.next());
-        // The commits of release 0.5.0, which have no pause, must keep their effect.
-        let lowest_v2_index = if view.restore.is_paused() { u64::try_from(lowest.0).unwrap_or(0) } else { 0 };
+        let lowest_v2_index = if replaces_lost_cluster { lowest.0.unsigned_abs() } else { 0 };
 
         self.writes.extend(row_keys.into_iter().map(rows::remove));
         if replaced_users {

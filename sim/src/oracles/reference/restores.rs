@@ -21,6 +21,8 @@ use crate::plan::workload::operator::everything;
 
 /// The cluster remembers the outcomes of this many restores.
 const OUTCOMES_KEPT: usize = 8;
+/// A restore that is given a revision skips this many changes of users, because a lost cluster may have made them.
+const LOST_AUTH_CHANGES: u64 = 1_000_000;
 
 /// The data that a backup must hold.
 #[derive(Debug)]
@@ -281,7 +283,8 @@ impl Reference {
         Arc::make_mut(&mut self.alarms).retain(|alarm| alarm.kind != AlarmKind::NoSpace);
         let replaced_users = replaces_users || !self.monitor.enabled;
         if replaced_users {
-            let changes = self.monitor.changes.max(state.monitor.changes) + 1;
+            let changes =
+                self.monitor.changes.max(state.monitor.changes) + 1 + if lowest.0 > 0 { LOST_AUTH_CHANGES } else { 0 };
             self.monitor = quorate_jepsen::auth::Monitor { changes, ..(*state.monitor).clone() };
             self.passwords = Arc::clone(&state.passwords);
             self.close(at, |_| true);
