@@ -1,7 +1,7 @@
 """Upgrades and rolls back three members of the last release under load. No write may be lost, also in the archive.
 
 Usage: ci/faults/archive.sh upgrade [LEVEL...]
-The clusters begin at the feature levels 4, 8 and 9, or at those that are given.
+The clusters begin at feature level 9 and at that of the last release, or at those that are given.
 """
 
 import json
@@ -14,16 +14,16 @@ from signal import SIGKILL, SIGTERM
 from archive_load import Load, read_export, read_state
 from local_cluster import LocalCluster, Member, quoratectl
 from polling import wait
+from releases import group
 
 TMP = Path(os.environ["TMPDIR"])
 ARCHIVE = TMP / "archive"
 FLAGS = [f"--archive={ARCHIVE}", "--election-timeout=3000", "--initial-cluster-token=released"]
 OLD = [sys.argv[1], *FLAGS]
 NEW = [os.environ["QUORATE_BIN"], *FLAGS, "--archive-interval=100ms"]
-# A leader of the new build raises a lower level to this one.
-BASELINE = 9
 # The samples of earlier releases, by their feature levels. A new cluster has the level of the last release.
-SAMPLES = {4: "format-1-1f126044", 8: "format-2-0d62be27"}
+SAMPLES = {9: "format-2-fc3f1ddb"}
+LAST_LEVEL = group("last")[0].feature_level
 
 
 def leader_last(cluster: LocalCluster) -> list[Member]:
@@ -61,7 +61,7 @@ def roll(load: Load, members: list[Member], program: list[str], signal: int) -> 
 
 def upgrade_from(level: int) -> None:
     print(f"The cluster begins at feature level {level}.")
-    cluster = LocalCluster.from_sample(SAMPLES[level], TMP) if level < BASELINE else LocalCluster(TMP / "m", 3, 3810)
+    cluster = LocalCluster.from_sample(SAMPLES[level], TMP) if level < LAST_LEVEL else LocalCluster(TMP / "m", 3, 3810)
     with cluster:
         for member in cluster.members:
             member.start(OLD, variables={})
@@ -69,14 +69,12 @@ def upgrade_from(level: int) -> None:
         cluster.wait_until_archived(cluster.members[0].revision())
         load = Load(cluster, 0)
         load.wait_for_writes(100)
-        # The level stays while the leader is old, so the followers return to the old build in data format 2.
         followers = leader_last(cluster)[:-1]
         for program in (NEW, OLD):
             roll(load, followers, program, SIGKILL)
-            assert [it.metric("quorate_data_format") for it in followers] == [2, 2]
             assert cluster.feature_level() == level
         roll(load, leader_last(cluster), NEW, SIGTERM)
-        wait("the leader raises the level", lambda: cluster.feature_level() == BASELINE)
+        assert cluster.feature_level() == level, "the level has risen before the upgrade was finalized"
         segments = list(ARCHIVE.glob("*/log/*"))
         wait("merged segments replace small ones", lambda: not all(map(Path.exists, segments)), 3, 300)
         roll(load, leader_last(cluster), OLD, SIGTERM)
@@ -92,5 +90,5 @@ def upgrade_from(level: int) -> None:
 
 
 if __name__ == "__main__":
-    for first_level in [int(argument) for argument in sys.argv[2:]] or [*SAMPLES, BASELINE]:
+    for first_level in [int(argument) for argument in sys.argv[2:]] or [*SAMPLES, LAST_LEVEL]:
         upgrade_from(first_level)

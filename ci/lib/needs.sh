@@ -40,6 +40,7 @@ need() {
       quorate-sim) program SIM_BIN quorate-sim ;;
       quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
       last-release) released_server "$(ci/lib/releases.py last)" ;;
+      release-0.4.0) released_server fc3f1ddb ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
       go-bugs | go-cache | go-load | go-lifecycle | go-service | go-reported) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
       go-libraries)
@@ -174,7 +175,7 @@ build_program() {
   cargo build --locked --profile "$profile" "${targets[@]}" >&2 && echo "$target/${profile/#dev/debug}/$1"
 }
 
-# released_server COMMIT: builds the server of the last release from the Git history, as releases/quorate-COMMIT.
+# released_server COMMIT: builds the server of a release from the Git history, as releases/quorate-COMMIT.
 released_server() {
   local source=$target/releases/source profile=release
   [ ! -x "$target/releases/quorate-$1" ] || return 0

@@ -4,6 +4,7 @@
 //! The data consists of 40 keys under `/a/` (half of them overwritten), a compaction at revision 25, 700 keys
 //! under `/b/`, a lease, users and a role. There are directories of a member that stopped cleanly, of a member that was
 //! killed, and of three members that were killed. `one-merged` has flushed and merged tables, and a compacted log.
+//! `one-restored` has the rows and the log entries of an online restore.
 //! `cli/tests/cluster/archive/released.rs` reads `released/archive-<commit>`.
 
 use std::path::Path;
@@ -70,7 +71,7 @@ async fn check(node: &Node, hash: u32, lease: i64, members: usize) {
 /// A release's directory, its feature level, and the hash and the lease of `one-clean`, `one-killed` and `three`.
 type Release = (&'static str, u32, [(u32, i64); 3]);
 
-const RELEASES: [Release; 8] = [
+const RELEASES: [Release; 9] = [
     (
         "format-1-92f2cb0",
         1,
@@ -143,6 +144,15 @@ const RELEASES: [Release; 8] = [
             (3_229_390_092, 7_083_657_536_716_799_083),
         ],
     ),
+    (
+        "format-2-bbe29940",
+        10,
+        [
+            (2_447_690_994, 7_083_774_765_429_077_339),
+            (43_401_733, 7_083_857_962_325_499_137),
+            (3_255_023_794, 7_083_637_655_436_185_631),
+        ],
+    ),
 ];
 
 /// One test, since all of these members are at the same addresses.
@@ -198,6 +208,11 @@ async fn digest(node: &Node, revision: i64) -> String {
 /// revision 45,000 and 6,000 more puts.
 fn start_merged(release: &str, folder: &Path) -> Node {
     unpack(&format!("released/{release}/one-merged.tar.xz"), folder);
+    start_single(folder)
+}
+
+/// Starts the only member of a sample that was unpacked into `folder`.
+fn start_single(folder: &Path) -> Node {
     // A single member can run at any address.
     let mut node = cluster(folder, 1).remove(0);
     node.add_flags(&["--enable-v2", "--data-dir", folder.join("m1").to_str().unwrap()]);
@@ -259,13 +274,48 @@ async fn merged_compressed_tables_open_whole() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: unpacks a large store"]
 async fn prefix_quotas_keep_their_limits_and_their_usage() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = start_merged("format-2-fc3f1ddb", folder.path());
-    let reply = QuotasClient::new(node.channel().await).list_quotas(ListQuotasRequest {}).await.unwrap().into_inner();
-    let rules: Vec<_> =
-        reply.quotas.iter().map(|it| (&it.prefix[..], it.each, it.limit_bytes, it.used_bytes)).collect();
-    let mut kv = node.kv().await.max_decoding_message_size(usize::MAX);
-    let live = kv.range(keys("/k/", "/k0", 0)).await.unwrap().into_inner().kvs;
-    let live_bytes = live.iter().map(|kv| (kv.key.len() + kv.value.len() + 64) as u64).sum();
-    assert_eq!(rules, [(&b"/k/"[..], false, 1 << 30, live_bytes), (&b"/tenants/"[..], true, 3 << 20, 0)]);
+    for release in ["format-2-fc3f1ddb", "format-2-bbe29940"] {
+        let folder = tempfile::tempdir().unwrap();
+        let node = start_merged(release, folder.path());
+        let reply =
+            QuotasClient::new(node.channel().await).list_quotas(ListQuotasRequest {}).await.unwrap().into_inner();
+        let rules: Vec<_> =
+            reply.quotas.iter().map(|it| (&it.prefix[..], it.each, it.limit_bytes, it.used_bytes)).collect();
+        let mut kv = node.kv().await.max_decoding_message_size(usize::MAX);
+        let live = kv.range(keys("/k/", "/k0", 0)).await.unwrap().into_inner().kvs;
+        let live_bytes = live.iter().map(|kv| (kv.key.len() + kv.value.len() + 64) as u64).sum();
+        assert_eq!(
+            rules,
+            [(&b"/k/"[..], false, 1 << 30, live_bytes), (&b"/tenants/"[..], true, 3 << 20, 0)],
+            "{release}"
+        );
+    }
+}
+
+/// The member got 200 keys and a lease, a backup, more puts, the restore of that backup, and more puts again. Without its
+/// applied state, it executes the restore again from its log.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: unpacks 130 MB twice"]
+async fn a_restore_of_a_release_gives_the_same_state_from_its_rows_and_from_its_log() {
+    const LEASE: i64 = 0x624e_19ed_83b1_e567;
+    for replays_log in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        unpack("released/format-2-bbe29940/one-restored.tar.xz", folder.path());
+        if replays_log {
+            std::fs::remove_dir_all(folder.path().join("m1/member/kv")).unwrap();
+        }
+        let node = start_single(folder.path());
+        let expected = "113151c429a478471b30af48b0eafd7eed3f7ef4cae774a3b667ff53eb161b90";
+        assert_eq!(digest(&node, 0).await, expected, "replays the log: {replays_log}");
+        assert_eq!(newest_hash(&node).await, (3_934_015_285, 22_166_445_978_088), "replays the log: {replays_log}");
+        assert_eq!(active_level(&node).await, 10);
+
+        let mut leases = LeaseClient::new(node.channel().await);
+        let request = pb::LeaseTimeToLiveRequest { id: LEASE, keys: true };
+        let left = leases.lease_time_to_live(request).await.unwrap().into_inner();
+        assert_eq!((left.granted_ttl, left.keys), (31_536_000, vec!["/leased".into()]));
+        let renewal = tokio_stream::once(pb::LeaseKeepAliveRequest { id: LEASE });
+        let renewed = leases.lease_keep_alive(renewal).await.unwrap().into_inner().message().await.unwrap().unwrap();
+        assert_eq!(renewed.ttl, 31_536_000, "its owner may still be running");
+    }
 }

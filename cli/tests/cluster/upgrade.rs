@@ -58,7 +58,7 @@ async fn an_upgrade_is_pending_until_all_members_are_running() {
     assert!(run(&server.endpoint, &["doctor", "-w", "json"]).1.contains(&note));
 
     succeeds("member remove d0d0");
-    // The cluster rises by itself only to the level of the last release.
+    // The cluster rises by itself only to the baseline.
     succeeds("quota set /a/ 1MiB");
     let finalized = format!("Upgrade finalized. The cluster is at feature level {FEATURE_LEVEL}.\n");
     assert_eq!(succeeds("upgrade finalize"), finalized);

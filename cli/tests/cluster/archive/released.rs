@@ -82,7 +82,8 @@ async fn the_archive_of_a_release_restores_its_recorded_states() {
 /// merged segments.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_encrypted_archives_of_releases_restore_their_recorded_states() {
-    for release in ["archive-ea0107de", "archive-51eb9c9a", "archive-0d62be27", "archive-fc3f1ddb"] {
+    for release in ["archive-ea0107de", "archive-51eb9c9a", "archive-0d62be27", "archive-fc3f1ddb", "archive-bbe29940"]
+    {
         for (revision, sum) in [
             (21, "4b7f1a3fd21501a2b272e1033ffd905d144c6234620b643a5c5bb6df2dcf1318"),
             (32, "bf8111e3584f28c57cf376575843c1655a337e9ab00a16c484b89741fe4d574d"),
