@@ -99,3 +99,23 @@ async fn the_encrypted_archives_of_releases_restore_their_recorded_states() {
         }
     }
 }
+
+/// This archive has one base, and a restore at feature level 10 in its segments. It continues the sample `one-restored`, and
+/// was written by the first build of 0.6.0, which differs from 0.5.0 only in the level that it supports.
+#[test]
+fn an_archive_with_a_restore_of_a_release_replays_to_its_recorded_states() {
+    for (revision, sum) in [
+        // The last state before the restore, the restored state, and the newest state.
+        (22_166_445_978_091_i64, "a2b7f6798b715b54c42e88744ee2e21ce75983cc8c64d60e67fb6e450146637a"),
+        (22_166_930_745_311, "eb5446f55b7f34618828445479aa3f0272d2e1434d0c21ebef16cb139784bbe8"),
+        (22_166_930_745_313, "842e08b2e8fffc48dc5c57c798b120e0afbc44cc2c309942ac522b3c288280b0"),
+    ] {
+        let archive = Golden::unpack("../node/tests/released/archive-bbe29940/restored.tar.xz");
+        assert!(archive.ok("archive verify archive").contains("revisions 22166445978088 to 22166930745313"));
+        archive.ok(&format!("archive export archive out.db --revision={revision}"));
+        let keys = archive.ok("get / --prefix --snapshot=out.db");
+        assert_eq!(hex::encode(Sha256::digest(keys)), sum, "revision {revision}");
+        let leased = archive.ok("get /leased --snapshot=out.db -w=json");
+        assert!(leased.contains(r#""lease":7083627771807786343"#), "revision {revision}: {leased}");
+    }
+}
