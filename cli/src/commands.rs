@@ -24,6 +24,7 @@ mod find;
 mod guarded;
 mod help;
 mod ignored;
+mod invocation;
 mod kubernetes;
 mod kv;
 mod lease;
@@ -78,9 +79,10 @@ use crate::flags::{Args, Word};
 use crate::print::{Format, Printer, Style, write_stdout};
 use crate::prompt::{self, Fallback};
 use crate::terminal::{self, Colour};
-use crate::{escape, global, shell, v2};
+use crate::{escape, global, v2};
 use api_version::Route;
 use find::{Found, find};
+use invocation::Invocation;
 use target::Target;
 
 /// The inputs of a running command.
@@ -146,13 +148,9 @@ impl Context {
         authenticated(config)
     }
 
-    /// Returns how a suggested command starts. It repeats the flags without which it would use the current context.
+    /// Returns how a suggested command starts, with the flags that make it reach the same cluster.
     fn invocation(&self) -> String {
-        let (program, flag) = (&self.program.name, global::CONTEXT_FLAG.name);
-        match self.args.is_given(flag).then(|| self.args.string(flag)) {
-            None => format!("{program}{}", self.target.selectors()),
-            Some(name) => format!("{program} --{flag} {}", shell::word(name)),
-        }
+        Invocation::of(self).to_string()
     }
 
     /// Prints `error` and the command's usage, and returns the failure to exit with.

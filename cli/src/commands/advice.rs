@@ -331,7 +331,7 @@ async fn member_names(context: &Context) -> Option<String> {
         timeout(DIAGNOSIS_TIMEOUT, client.member_list(MemberListRequest { linearizable: false })).await.ok()?.ok()
     };
     let Some(mut list) = listed.await else {
-        return Some("Run \"member list\" for the members' names and IDs.".to_owned());
+        return Some(format!("Run \"{} member list\" for the members' names and IDs.", context.invocation()));
     };
     list.members.sort_by(|a, b| a.name.cmp(&b.name));
     let names = list.members.iter().map(|member| match (escape::name(&member.name).as_str(), member.is_learner) {

@@ -19,6 +19,7 @@ use crate::flags::Flag;
 use crate::key_range::prefix_range;
 use crate::print::{write_stdout, write_styled};
 use crate::progress::Progress;
+use crate::shell;
 use crate::signals::{end_by, interrupted};
 use crate::terminal::Colour;
 use crate::web;
@@ -102,7 +103,7 @@ pub(super) async fn perf(context: &Context) -> Result<()> {
     let load = Load { clients: CLIENTS[size], key_bytes: 256, value_bytes: 1024, limit };
     let client = context.client()?;
     let prefix = context.args.string("prefix");
-    refuse_used(&client, prefix, |prefix| format!("'etcdctl del --prefix {prefix}'")).await?;
+    refuse_used(context, &client, prefix, &format!("'etcdctl del --prefix {prefix}'")).await?;
     let report = run(&client, prefix, load).await;
     clean_up(context, &client, prefix).await?;
     let report = report?.whole()?;
@@ -121,7 +122,7 @@ pub(super) async fn datascale(context: &Context) -> Result<()> {
     let load = Load { clients, key_bytes: 512, value_bytes: 512, limit: Limit::Count(count) };
     let client = context.client()?;
     let prefix = context.args.string("prefix");
-    refuse_used(&client, prefix, |prefix| format!("etcdctl del --prefix {prefix}")).await?;
+    refuse_used(context, &client, prefix, &format!("etcdctl del --prefix {prefix}")).await?;
     let measured = measured_endpoint(context, &client).await?;
     let before = resident_bytes(&client, &measured, "before").await?;
     let pairs = format!("{count} key-value pairs, 1024 bytes per key-value, {clients} concurrent clients");
@@ -164,13 +165,17 @@ async fn resident_bytes(client: &Client, endpoint: &str, when: &str) -> Result<f
 }
 
 /// Fails if `prefix` already has keys, as etcdctl does.
-async fn refuse_used(client: &Client, prefix: &str, deletion: impl Fn(&str) -> String) -> Result<()> {
+async fn refuse_used(context: &Context, client: &Client, prefix: &str, etcds_advice: &str) -> Result<()> {
     let (key, range_end) = prefix_range(prefix.as_bytes());
     let request = RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
     match client.range(request).await?.kvs.is_empty() {
         true => Ok(()),
         false => {
-            let text = format!("prefix {prefix:?} has keys. Delete with {} first", deletion(prefix));
+            let deletion = match context.program.tool {
+                Tool::Quoratectl => format!("\"{} del --prefix -- {}\"", context.invocation(), shell::word(prefix)),
+                Tool::Etcdctl | Tool::Etcdutl => etcds_advice.to_owned(),
+            };
+            let text = format!("prefix {prefix:?} has keys. Delete with {deletion} first");
             Err(Failure::invalid_input(text))
         }
     }

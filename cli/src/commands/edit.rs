@@ -62,10 +62,7 @@ pub(super) async fn edit(context: &Context) -> Result<()> {
     let is_exact = draft.replace_with(&value).is_ok();
     let path = draft.keep().display().to_string();
     Err(unwritten.report(context).and(&match is_exact {
-        true => format!(
-            "Your version is in {path}. To write it, run this with the same connection flags:\n  {}",
-            repeat(context, &key, &current, &path)
-        ),
+        true => format!("Your version is in {path}. To write it, run:\n  {}", repeat(context, &key, &current, &path)),
         false => format!("Your text is in {path}."),
     }))
 }

@@ -5,8 +5,6 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Once;
 
-use quorate_system::secrets;
-
 use crate::client_config::redacted;
 use crate::commands::{Command, Tool, table};
 use crate::contexts::parent::Parent;
@@ -14,8 +12,7 @@ use crate::contexts::selection::{self, Selection};
 use crate::escape;
 use crate::failure::Result;
 use crate::flags::Args;
-use crate::global::environment;
-use crate::shell;
+use crate::global::{GLOBAL_FLAGS, environment, variable_of};
 use crate::terminal::{Colour, is_read_on};
 
 /// The origin of a command's connection settings.
@@ -25,8 +22,6 @@ pub(super) struct Target {
     selection: Result<Selection>,
     /// The variables that `--context` has replaced.
     ignored: Vec<String>,
-    /// The flags of the command line that select the cluster, as words for a shell.
-    selectors: String,
     /// Whether a flag or a variable has set the user or the password.
     has_own_login: bool,
     announced: Once,
@@ -39,7 +34,6 @@ impl Default for Target {
         Self {
             selection: Ok(Selection::None),
             ignored: Vec::new(),
-            selectors: String::new(),
             has_own_login: false,
             announced: Once::new(),
             warned: Once::new(),
@@ -63,14 +57,15 @@ impl Target {
         if command.is_some_and(|it| it.first_word() == "context") || args.is_given("save-context") {
             return environment(args, of_group, &selection::without_connection(vars)).map(|()| Self::default());
         }
-        let applicable = selection::applicable(args, vars);
+        let mut applicable = selection::applicable(args, vars);
         let ignored = vars.keys().filter(|name| !applicable.contains_key(*name)).cloned().collect();
-        let given = selection::CLUSTER_FLAGS.into_iter().filter(|name| args.is_given(name));
-        let value = |name| shell::word(&secrets::redact(args.string(name)).replace(' ', ""));
-        let selectors = given.map(|name| format!(" --{name}={}", value(name))).collect();
+        // Differs from etcd: a flag may repeat the value of its variable, as the commands that we suggest do.
+        for flag in GLOBAL_FLAGS.iter().filter(|flag| args.is_given(flag.name)) {
+            applicable.retain(|name, value| *name != variable_of(flag) || value != args.string(flag.name));
+        }
         environment(args, of_group, &applicable)?;
         let has_own_login = args.is_given("user") || args.is_given("password");
-        Ok(Self { selection: selection::apply(args, vars), ignored, selectors, has_own_login, ..Self::default() })
+        Ok(Self { selection: selection::apply(args, vars), ignored, has_own_login, ..Self::default() })
     }
 
     /// Fails if the chosen context cannot be used.
@@ -91,11 +86,6 @@ impl Target {
     /// Whether a context is chosen, but the command has other endpoints.
     pub(super) fn is_bypassed(&self) -> bool {
         matches!(self.selection, Ok(Selection::Bypassed(_)))
-    }
-
-    /// Returns the flags without which a suggested command would use the current context instead of this cluster.
-    pub(super) fn selectors(&self) -> &str {
-        if self.is_bypassed() { &self.selectors } else { "" }
     }
 
     /// Returns a command for `program`, in which quoratectl uses the cluster of this command by default.

@@ -15,7 +15,7 @@ use crate::global::{CONTEXT_FLAG, QUORATECTL_FLAGS, variable_of};
 pub(crate) const VARIABLE: &str = "QUORATECTL_PARENT";
 
 /// The switches that a child needs, besides the cluster's address and the TLS files.
-const SWITCHES: [&str; 3] = ["insecure-discovery", "insecure-skip-tls-verify", "insecure-transport"];
+pub(crate) const SWITCHES: [&str; 3] = ["insecure-discovery", "insecure-skip-tls-verify", "insecure-transport"];
 
 /// The key for the context that the shell had selected, if the parent uses another one.
 const SHELL_CONTEXT: &str = "shell-context";

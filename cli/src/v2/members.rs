@@ -10,7 +10,7 @@ use super::print::{say, text};
 use crate::failure::{Failure, Result};
 use crate::go;
 use crate::peer_urls::parse_peer_urls;
-use crate::program::Program;
+use crate::program::{Program, Tool};
 
 /// `member list`.
 pub(super) async fn list(client: &mut Client) -> Result<()> {
@@ -70,7 +70,11 @@ pub(super) async fn remove(program: &Program, line: &Line, client: &mut Client) 
     let members =
         members.map_err(|error| Failure::error(format!("Error while verifying ID against known members: {error}")))?;
     for member in members.iter().filter(|member| member.name == id) {
-        let example = format!("{} member remove {}", program.name, member.id);
+        // etcdctl prints a command that lacks the endpoints, so it would act on the default cluster.
+        let example = match program.tool {
+            Tool::Quoratectl => member.id.to_string(),
+            Tool::Etcdctl | Tool::Etcdutl => format!("{} member remove {}", program.name, member.id),
+        };
         eprintln!("Found a member named {id}; if this is correct, please use its ID, eg:\n\t{example}");
     }
     if !members.iter().any(|member| member.id == id) {

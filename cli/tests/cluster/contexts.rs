@@ -97,6 +97,38 @@ async fn a_context_follows_the_members_of_its_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_suggested_command_reaches_the_same_cluster_and_has_no_secret() {
+    let (home, folder) = (Home::new(), Home::new());
+    let server = Server::start(folder.path()).await;
+    let endpoint = &server.endpoint;
+    let flag = format!("--endpoints={endpoint}");
+    let variable = format!("ETCDCTL_ENDPOINTS={endpoint}");
+    home.run(&format!("{flag} put used/k v"), 0);
+    let suggests = |start: &str, expected: &str| {
+        let expected = format!("Delete with \"quoratectl {expected} del --prefix -- used/\" first");
+        home.check(&format!("{start} check perf --prefix=used/"), 3, &expected);
+    };
+    suggests(&flag, &flag);
+    suggests(&variable, &flag);
+    suggests(
+        &format!("{flag} --insecure-transport --user=ann:secret"),
+        &format!("{flag} --insecure-transport=true --user=ann"),
+    );
+    suggests(&format!("{variable} ETCDCTL_USER=ann ETCDCTL_PASSWORD=secret"), &format!("{flag} --user=ann"));
+    suggests(&format!("{variable} ETCDCTL_USER=ann:secret"), &flag);
+    // The variable may still be set when the suggested command runs.
+    assert_eq!(home.run(&format!("{variable} {flag} get used/k"), 0), "used/k\nv\n");
+
+    home.run(&format!("context set here {flag}"), 0);
+    home.run("context use here", 0);
+    suggests("--hex=false", "--context here");
+    suggests("QUORATECTL_CONTEXT=here --user=ann:secret", "--context here --user=ann");
+    home.run("context set other --endpoints=unix:other", 0);
+    home.run("context use other", 0);
+    suggests(&variable, &format!("--context '' {flag}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn commands_reach_the_cluster_of_the_chosen_context() {
     let (home, folders) = (Home::new(), [Home::new(), Home::new()]);
     let (one, two) = tokio::join!(Server::start(folders[0].0.path()), Server::start(folders[1].0.path()));

@@ -55,7 +55,8 @@ pub(crate) fn export(context: &Context) -> Result<()> {
 
     let point = rebuilt.point();
     let bump = rebuilt.newest.0.abs_diff(point.revision.0) + BUMP_MARGIN;
-    let summary = Summary { file, point, keys: rebuilt.restored.store.view().keys(), bump };
+    let program = context.invocation();
+    let summary = Summary { program: &program, file, point, keys: rebuilt.restored.store.view().keys(), bump };
     // Printing to a closed pipe ends the process.
     drop((rebuilt, workspace));
     if file == STDOUT {
@@ -185,6 +186,8 @@ fn explain(error: ReadError, timeline: &Timeline) -> Failure {
 }
 
 struct Summary<'a> {
+    /// The start of a suggested command.
+    program: &'a str,
     file: &'a str,
     point: Point,
     keys: u64,
@@ -193,10 +196,10 @@ struct Summary<'a> {
 
 impl Show for Summary<'_> {
     fn simple(&self, _style: Style, out: &mut Text) {
-        let Self { file, point: Point { revision, time, .. }, keys, bump } = *self;
+        let Self { program, file, point: Point { revision, time, .. }, keys, bump } = *self;
         let file = shell::word(file);
         out.line(format!("Exported revision {revision} with {keys} keys, as of {time}"));
-        out.line(format!("To restore it, run: quoratectl restore {file}"));
+        out.line(format!("To restore it, run: {program} restore {file}"));
         out.line(format!("With etcdutl, \"snapshot restore\" needs --bump-revision {bump} --mark-compacted."));
     }
 

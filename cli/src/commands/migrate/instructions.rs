@@ -4,17 +4,11 @@ use quorate_etcd::go::format_size;
 use quorate_storage::room::new_member_bytes;
 
 use crate::commands::Context;
-use crate::commands::GLOBAL_FLAGS;
+use crate::commands::invocation::Invocation;
 use crate::commands::member::NOTED_STORE_BYTES_MIN;
-use crate::contexts::selection::has_cluster_variable;
-use crate::contexts::store::Store;
-use crate::global::{CONTEXT_FLAG, variable_of};
 use crate::migration::plan::{Plan, Stage, Step, WayBack};
 use crate::migration::{Disk, Facts, Member};
 use crate::shell;
-
-/// The global flags that a printed command needs in order to connect. The password and the token are never printed.
-const CONNECTION_FLAGS: [&str; 6] = ["cacert", "cert", "insecure-skip-tls-verify", "insecure-transport", "key", "user"];
 
 /// A part of an instruction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,45 +18,19 @@ pub(super) enum Part {
 }
 
 /// Builds command lines that connect as the current command did.
-pub(super) struct Shell {
-    /// The program's name, followed by the connection flags.
-    program: String,
-    has_context: bool,
-}
+pub(super) struct Shell(Invocation);
 
 impl Shell {
     pub(super) fn new(context: &Context) -> Self {
-        let mut program = shell::word(&context.program.name);
-        let name = context.target.used();
-        if name.is_some() || context.target.is_bypassed() || context.args.is_given(CONTEXT_FLAG.name) {
-            program += &format!(" --context {}", shell::word(name.unwrap_or_default()));
-        }
-        let saved = name.and_then(|name| Store::find(&context.vars).ok()?.load(name).ok()).unwrap_or_default();
-        let ignores_variables = name.is_some() && has_cluster_variable(&context.vars);
-        for flag in GLOBAL_FLAGS.iter().filter(|flag| CONNECTION_FLAGS.contains(&flag.name)) {
-            // It is an error to pass a flag whose variable is set.
-            let has_variable = !ignores_variables && context.vars.contains_key(&variable_of(flag));
-            let is_saved = saved.get(flag.name).is_some_and(|value| value == context.args.string(flag.name));
-            if context.args.is_given(flag.name) && !has_variable && !is_saved {
-                let value = context.args.string(flag.name);
-                let value = if flag.name == "user" { value.split(':').next().unwrap_or_default() } else { value };
-                program += &format!(" --{}={}", flag.name, shell::word(value));
-            }
-        }
-        Self { program, has_context: name.is_some() }
+        Self(Invocation::of(context))
     }
 
-    /// Returns a command for the leader. Without a context it sets the variable, because `--endpoints` would conflict
-    /// with an exported one.
+    /// Returns a command for the leader.
     fn command(&self, facts: &Facts, words: &str) -> Part {
         let usable = facts.voters().filter(|member| member.lag.is_ok());
         let member = usable.min_by_key(|member| facts.leader != Some(member.id));
-        let program = &self.program;
-        Part::Command(match member.map(|member| shell::word(&member.endpoint)) {
-            Some(endpoint) if self.has_context => format!("{program} --endpoints {endpoint} {words}"),
-            Some(endpoint) => format!("ETCDCTL_ENDPOINTS={endpoint} {program} {words}"),
-            None => format!("{program} {words}"),
-        })
+        let start = member.map_or_else(|| self.0.to_string(), |member| self.0.at(&member.endpoint));
+        Part::Command(format!("{start} {words}"))
     }
 }
 
