@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::SnapshotResponse;
+use quorate_core::request::AlarmKind;
+use quorate_core::{LogIndex, Term};
 use quorate_etcd::snapshot::{EtcdFile, checked_revision, has_checksum};
 use quorate_storage::file_disk::sync_dir;
 use quorate_storage::snapshot_file::{DiskFile, FileError};
@@ -161,6 +163,22 @@ impl<'a> Draft<'a> {
         tokio::task::spawn_blocking(compare).await?
     }
 
+    /// Returns whether the snapshot [is doubtful](is_doubtful).
+    pub(crate) async fn is_doubtful(&self) -> Result<bool, DownloadError> {
+        let path = self.share()?;
+        Ok(tokio::task::spawn_blocking(move || is_doubtful(&path) == Some(true)).await?)
+    }
+
+    /// Checks that the target is not a snapshot from a time without a CORRUPT alarm.
+    pub(crate) async fn check_target_is_doubtful(&self) -> Result<(), DownloadError> {
+        let old = self.target.to_owned();
+        let check = move || match is_doubtful(&old) {
+            Some(false) => Err(DownloadError::Doubtful(old)),
+            Some(true) | None => Ok(()),
+        };
+        tokio::task::spawn_blocking(check).await?
+    }
+
     /// Downgrades the lock, because a reader takes a shared lock of its own. Returns the path to read.
     fn share(&self) -> Result<PathBuf, DownloadError> {
         self.part.file.try_lock_shared().map_err(|error| DownloadError::Relock(error.into()))?;
@@ -185,6 +203,14 @@ pub(crate) fn check_file(path: &Path) -> Result<i64, VerifyError> {
         error => VerifyError::Open(error.into()),
     })?;
     checked_revision(file).map_err(|error| VerifyError::Corrupt(error.into()))
+}
+
+/// Returns whether the snapshot at `path` was saved during a CORRUPT alarm that blocked writes, so that its data may be
+/// wrong. Returns `None` if the file is not a readable snapshot.
+pub(crate) fn is_doubtful(path: &Path) -> Option<bool> {
+    let file = EtcdFile::open(DiskFile::open(path).ok()?).ok()?;
+    let alarms = file.import(LogIndex(0), Term(0)).ok()?.alarms;
+    Some(alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt))
 }
 
 /// Writes the stream to `file`. Returns the version of the server's storage, if it names one. Without a `pace`, the

@@ -41,13 +41,29 @@ pub(super) const FLAGS: &[Flag] = &[
 /// How long a member may take to confirm that it is current. It leaves time for an election.
 pub(super) const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The checks of a single backup.
-#[derive(Clone, Copy)]
-struct Checks {
-    /// The member must confirm with a quorum that it is current.
-    is_confirmed: bool,
-    /// The snapshot must continue the history of the backup that it replaces.
-    protects_target: bool,
+/// The warning about a backup that was saved during a CORRUPT alarm.
+const DOUBTFUL: &str = "Warning: the cluster has a CORRUPT alarm, so this backup may have wrong data. Keep the backups from \
+                        before the alarm, and see docs/operations/recovery.md#corrupt-alarm.";
+
+/// How a single backup finds out whether its data is current.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Consistency {
+    /// The member must confirm that with a quorum.
+    Linearizable,
+    /// The user has asked for one member's view.
+    Serializable,
+    /// The member is asked after the download, and need not confirm it, because etcdctl works without a quorum.
+    Etcdctl,
+}
+
+/// A snapshot that has been downloaded.
+struct Download<'a> {
+    /// The file that does not have its name yet, or `None` if the snapshot went to a stream.
+    draft: Option<Draft<'a>>,
+    /// The revision that the snapshot must have.
+    revision: Option<i64>,
+    /// The server's storage version, which may be empty.
+    version: String,
 }
 
 /// `snapshot save`.
@@ -74,8 +90,7 @@ pub(super) async fn save(context: &Context) -> Result<()> {
     }
 }
 
-/// Saves the state of one member. Under the name etcdctl, the user must choose the member, and nothing is checked unless
-/// `--consistency` is given.
+/// Saves the state of one member. Under the name etcdctl, the user must choose the member.
 async fn save_file(context: &Context, is_serializable: bool) -> Result<()> {
     let path = context.only_argument("snapshot save expects one argument <filename>")?;
     if context.args.is_given("keep") {
@@ -87,29 +102,33 @@ async fn save_file(context: &Context, is_serializable: bool) -> Result<()> {
         let text = "snapshot must be requested to one selected node, not multiple";
         return Err(Failure::interrupted(format!("{text} [{}]", client.config().endpoints.join(" "))));
     }
-    let is_checked = context.program.tool == Tool::Quoratectl || context.args.is_given("consistency");
-    let checks = Checks {
-        is_confirmed: is_checked && !is_serializable,
-        protects_target: is_checked && !context.args.bool("replace"),
+    let consistency = if is_serializable {
+        Consistency::Serializable
+    } else if context.program.tool == Tool::Quoratectl || context.args.is_given("consistency") {
+        Consistency::Linearizable
+    } else {
+        Consistency::Etcdctl
     };
     let limit = client.config().command_timeout.unwrap_or(Duration::MAX);
     let interrupted = interrupted()?;
     let is_stream = is_stream(path.as_ref());
+    let failed = |error: DownloadError| Failure::interrupted(error.to_string());
     let saving = async {
-        if has_choice {
-            client = one_member::choose(&client).await?;
-            eprintln!("Saving the snapshot of {}.", client.config().endpoints[0]);
-        }
-        download(&client, path.as_ref(), checks).await.map_err(|error| Failure::interrupted(error.to_string()))
+        let downloading = async {
+            if has_choice {
+                client = one_member::choose(&client).await?;
+                eprintln!("Saving the snapshot of {}.", client.config().endpoints[0]);
+            }
+            download(&client, path.as_ref(), consistency).await.map_err(failed)
+        };
+        let downloaded = tokio::time::timeout(limit, downloading).await;
+        let download = downloaded.map_err(|_| Failure::interrupted("context deadline exceeded"))??;
+        publish(&client, download, consistency, context.args.bool("replace")).await.map_err(failed)
     };
-    let saved = tokio::select! {
-        saved = tokio::time::timeout(limit, saving) => saved,
+    let version = tokio::select! {
+        saved = saving => saved?,
         signal = interrupted => return Err(end_by(signal)),
     };
-    let version = saved.map_err(|_| Failure::interrupted("context deadline exceeded"))??;
-    if !is_checked {
-        warn_unless_current(&client).await;
-    }
     let mut text = format!("Snapshot saved at {path}\n");
     if !version.is_empty() {
         text += &format!("Server version {version}\n");
@@ -131,24 +150,59 @@ fn is_terminal(path: &Path) -> bool {
         && std::fs::File::options().write(true).open(path).is_ok_and(|device| crate::terminal::is_read_on(&device))
 }
 
-/// Writes a snapshot to `path`, and returns the server's storage version.
-async fn download(client: &Client, path: &Path, checks: Checks) -> std::result::Result<String, DownloadError> {
+/// Downloads a snapshot for `path`. An existing file is not changed yet.
+async fn download<'a>(
+    client: &Client,
+    path: &'a Path,
+    consistency: Consistency,
+) -> std::result::Result<Download<'a>, DownloadError> {
     if is_terminal(path) {
         let error = std::io::Error::other("a snapshot is binary: redirect the output, or give a file name");
         return Err(DownloadError::Open(path.to_owned(), error));
     }
-    let draft = (!is_stream(path)).then(|| Draft::create(part_of(path), path)).transpose()?;
-    let revision = if checks.is_confirmed { Some(current_revision(client).await?) } else { None };
-    let Some(mut draft) = draft else { return save_to_stream(client, path).await };
-    let version = draft.fill(client, None).await?;
-    if checks.is_confirmed || checks.protects_target {
-        // A proxy may send the two calls to different members, so the file itself must have the revision.
-        draft.verify(revision).await?;
+    let mut draft = (!is_stream(path)).then(|| Draft::create(part_of(path), path)).transpose()?;
+    let revision = if consistency == Consistency::Linearizable { Some(current_revision(client).await?) } else { None };
+    let version = match &mut draft {
+        Some(draft) => draft.fill(client, None).await?,
+        None => save_to_stream(client, path).await?,
+    };
+    Ok(Download { draft, revision, version })
+}
+
+/// Gives the downloaded file its name, and returns the server's storage version. Unless the user has said that it
+/// `may_replace` any file, this fails if the name belongs to a better backup.
+async fn publish(
+    client: &Client,
+    Download { draft, revision, version }: Download<'_>,
+    consistency: Consistency,
+    may_replace: bool,
+) -> std::result::Result<String, DownloadError> {
+    let is_cut_off = consistency == Consistency::Etcdctl && is_cut_off(client).await;
+    if let Some(draft) = draft {
+        let compares = !may_replace && (consistency != Consistency::Etcdctl || is_cut_off);
+        if revision.is_some() || compares {
+            // A proxy may send the two calls to different members, so the file itself must have the revision.
+            draft.verify(revision).await?;
+        }
+        let is_doubtful = draft.is_doubtful().await?;
+        if is_doubtful && !may_replace {
+            draft.check_target_is_doubtful().await?;
+        }
+        if compares {
+            draft.check_target().await?;
+        }
+        draft.publish()?;
+        if is_doubtful {
+            eprintln!("{DOUBTFUL}");
+        }
     }
-    if checks.protects_target {
-        draft.check_target().await?;
+    if is_cut_off {
+        eprintln!(
+            "Warning: the member could not confirm with a quorum that its data is current. The snapshot is valid, but \
+             may lack recent writes."
+        );
     }
-    draft.publish().map(|()| version)
+    Ok(version)
 }
 
 /// Waits for a connection, and returns a revision that includes every acknowledged write.
@@ -173,14 +227,8 @@ pub(super) fn prompt(args: &Args) -> Option<Fallback> {
     args.positional().iter().any(|path| is_stream(path.as_ref())).then_some(Fallback::Silent)
 }
 
-/// Warns if the member cannot confirm that it is current. etcdctl succeeds in that case.
-async fn warn_unless_current(client: &Client) {
-    if let Err(status) = current_header(client, CONFIRMATION_TIMEOUT).await
-        && matches!(status.code(), Code::DeadlineExceeded | Code::Unavailable)
-    {
-        eprintln!(
-            "Warning: the member could not confirm with a quorum that its data is current. The snapshot is valid, but \
-             may lack recent writes."
-        );
-    }
+/// Whether the member fails to confirm with a quorum that it is current.
+async fn is_cut_off(client: &Client) -> bool {
+    let confirmed = current_header(client, CONFIRMATION_TIMEOUT).await;
+    confirmed.is_err_and(|status| matches!(status.code(), Code::DeadlineExceeded | Code::Unavailable))
 }

@@ -19,7 +19,7 @@ use crate::commands::setup::fetch_setups;
 use crate::commands::upgrade::pending;
 use crate::commands::{Context, client_of, context_update, usage};
 use crate::doctor::{Cluster, Finding, Trouble};
-use crate::download::check_file;
+use crate::download::{check_file, is_doubtful};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::{self, Object};
@@ -150,8 +150,8 @@ fn move_notes(cluster: &Cluster, reports: &BTreeMap<u64, Report>, program: &str)
     [first].into_iter().chain(comparisons).collect()
 }
 
-/// Checks whether the latest backup in `folder` is missing, too old or damaged. Several clusters may share a folder, so
-/// files whose names have the ID of another cluster do not count.
+/// Checks whether the latest backup in `folder` is missing, too old, doubtful or damaged. Several clusters may share a
+/// folder, so files whose names have the ID of another cluster do not count.
 fn backup_trouble(folder: &Path, clusters: &[Cluster], max_age: Duration) -> Option<Trouble> {
     let trouble = |problem: String, advice: &str| Some(Trouble { problem, advice: advice.to_owned() });
     let check_schedule = "make sure that snapshot save --every is running";
@@ -177,6 +177,10 @@ fn backup_trouble(folder: &Path, clusters: &[Cluster], max_age: Duration) -> Opt
             days => format!("{days} days"),
         };
         return trouble(format!("the latest backup, {name}, is {age} old"), check_schedule);
+    }
+    if is_doubtful(&path) == Some(true) {
+        let problem = format!("the latest backup, {name}, was saved during a CORRUPT alarm, so it may have wrong data");
+        return trouble(problem, "keep the backups from before the alarm, and take a new one after the repair");
     }
     let why = check_file(&path).err()?;
     trouble(format!("the latest backup, {name}, is invalid: {why}"), "run snapshot save now to take a new backup")

@@ -40,6 +40,12 @@ pub(crate) enum DownloadError {
         .0.display(), .1
     )]
     WouldReplace(PathBuf, Discontinuity),
+    #[error(
+        "the cluster has a CORRUPT alarm, so the new snapshot may have wrong data, and {} is from before that alarm. Keep \
+         that file for the repair, and choose another file name, or pass --replace",
+        .0.display()
+    )]
+    Doubtful(PathBuf),
     #[error("could not compare the snapshot with the existing file ({0}). To replace that file, pass --replace")]
     Compare(#[from] FileError),
     #[error("the snapshot ended {0} bytes too early")]

@@ -4,10 +4,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_api::etcdserverpb::alarm_request::AlarmAction;
+use quorate_api::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_launcher::programs;
 use rustix::process::Signal;
 
-use super::command::{Going, OnTerminal, quoratectl, run, wait_for};
+use super::command::{Going, OnTerminal, client, quoratectl, run, wait_for};
 use super::server::Server;
 use super::status::{endpoint, start};
 use super::undo::Shell;
@@ -118,6 +120,12 @@ async fn a_backup_without_a_quorum_needs_a_flag_and_one_cluster() {
     let (code, _, error) = run(&format!("{all},{}", empty.endpoint), &words);
     assert!(code != Some(0) && error.contains("the endpoints belong to 2 clusters"), "{error}");
     assert_eq!(run(&all, &["get", "k", "--snapshot", file.to_str().unwrap()]).1, "k\nv\n");
+
+    // Without a quorum, etcdctl too keeps a backup with data that the member lacks.
+    Shell(&empty.endpoint).ok(&format!("put k other; snapshot save {} --replace", file.display()));
+    let refused = quoratectl(&endpoint(directory, 3), &words).arg0("etcdctl").output().unwrap();
+    assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+    assert_eq!(run(&all, &["get", "k", "--snapshot", file.to_str().unwrap()]).1, "k\nother\n");
     m3.stop(Duration::ZERO).await;
 }
 
@@ -135,6 +143,41 @@ async fn the_backup_of_a_cluster_that_has_restarted_empty_replaces_nothing_unask
     empty.fails(&save, 5, "--replace");
     assert_eq!(lost.ok(&get), "k\nold\n");
     assert_eq!(empty.ok(&format!("{save} --replace; {get}")), "k\nnew\n");
+}
+
+/// Raises the alarm that a leader raises if no majority agrees on the data.
+async fn raise_corrupt_alarm(server: &Server) {
+    let request = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 0, alarm: AlarmType::Corrupt.into() };
+    client(&server.endpoint).alarm(request).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_during_a_corrupt_alarm_push_out_none_from_before_it() {
+    let (data, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let server = Server::start(data.path()).await;
+    let shell = Shell(&server.endpoint);
+    let once = format!("snapshot save {} --once --keep 1", folder.path().display());
+    let [good, doubtful] = ["good.db", "doubtful.db"].map(|name| data.path().join(name).display().to_string());
+    shell.ok(&format!("put k v; snapshot save {good}; {once}"));
+    let before = names(folder.path()).remove(0);
+    let saved = std::fs::read(&good).unwrap();
+
+    raise_corrupt_alarm(&server).await;
+    shell.fails(&format!("snapshot save {good}"), 5, "is from before that alarm");
+    let refused = quoratectl(&server.endpoint, &["snapshot", "save", &good]).arg0("etcdctl").output().unwrap();
+    assert_eq!(refused.status.code(), Some(5));
+    assert_eq!(std::fs::read(&good).unwrap(), saved);
+    shell.ok(&format!("snapshot save {doubtful}; snapshot save {doubtful}; snapshot save {good} --replace"));
+
+    for _ in 0..2 {
+        let (code, _, warning) = shell.run(&once);
+        assert!(code == Some(0) && warning.contains("this backup may have wrong data"), "{warning}");
+    }
+    let found = names(folder.path());
+    assert_eq!(found.len(), 3, "the doubtful backups replace each other: {found:?}");
+    assert_eq!(found[..2], [before.clone(), before.replace(".db", ".keep")]);
+    let (_, findings, _) = shell.run(&format!("doctor -w json --backups {}", folder.path().display()));
+    assert!(findings.contains("was saved during a CORRUPT alarm"), "{findings}");
 }
 
 fn revision_of(shell: Shell, path: &str) -> i64 {

@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
+use quorate_cli::client::{Client, Config};
 use quorate_launcher::programs;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -27,6 +28,24 @@ pub(crate) fn quoratectl(endpoint: &str, words: &[&str]) -> Command {
     let mut command = programs::command(env!("CARGO_BIN_EXE_quoratectl"));
     command.arg(format!("--endpoints={endpoint}")).args(words).env("TERM", "xterm").stdin(Stdio::null());
     command
+}
+
+/// Returns a client of the library, for the calls that no command makes.
+pub(crate) fn client(endpoint: &str) -> Client {
+    let config = Config {
+        endpoints: vec![endpoint.to_owned()],
+        dial_timeout: TIMEOUT,
+        command_timeout: Some(TIMEOUT),
+        keepalive_time: TIMEOUT,
+        keepalive_timeout: TIMEOUT,
+        max_request_bytes: 1 << 20,
+        max_recv_bytes: 1 << 20,
+        user: None,
+        token: None,
+        connector: quorate_tls::Connector::plain(),
+        is_secure: false,
+    };
+    Client::create(config).unwrap()
 }
 
 /// Exit code, stdout, stderr.

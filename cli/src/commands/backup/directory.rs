@@ -13,7 +13,7 @@ use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
 use super::retention::{self, Plan};
-use crate::download::check_file;
+use crate::download::{check_file, is_doubtful};
 use crate::go::system_error;
 use crate::logging::timestamp;
 
@@ -33,9 +33,11 @@ pub(super) enum DirectoryError {
 /// Why earlier backups are pinned.
 #[derive(Debug, thiserror::Error)]
 enum PinReason {
-    #[error(transparent)]
+    #[error("The cluster has raised a CORRUPT alarm, so later backups may have wrong data")]
+    Corrupt,
+    #[error("The cluster may have been rebuilt or restored, because {0}")]
     Discontinuity(Discontinuity),
-    #[error("the backups cannot be compared ({0})")]
+    #[error("The cluster may have been rebuilt or restored, and the backups cannot be compared ({0})")]
     Malformed(SnapshotError),
 }
 
@@ -82,7 +84,7 @@ impl Directory {
     }
 
     /// Removes all but the latest `keep` backups of the history that was backed up at `newest`. Pins the backups of
-    /// earlier histories.
+    /// earlier histories, and those from before a CORRUPT alarm.
     pub(super) fn remove_old(&mut self, cluster: u64, newest: SystemTime, keep: usize) -> Result<(), DirectoryError> {
         let mut found = backups(&self.path, cluster)?;
         // Backups with a later time were taken before the clock was set back.
@@ -104,10 +106,7 @@ impl Directory {
     fn pin(&self, backups: &[PathBuf], reason: PinReason) -> Result<(), DirectoryError> {
         for backup in backups {
             let (pin, name) = (pin_of(backup), backup.display());
-            let text = format!(
-                "The cluster may have been rebuilt or restored after {name}: {reason}. That backup is kept until \
-                 you delete it."
-            );
+            let text = format!("{reason}. The earlier backup {name} is kept until you delete it.");
             let written = std::fs::write(&pin, format!("{text}\n")).and_then(|()| sync_dir(&self.path));
             written.map_err(|error| DirectoryError::Pin(pin, error))?;
             eprintln!("{} {text}", timestamp());
@@ -120,6 +119,9 @@ impl Directory {
         let successor = Some((new.to_owned(), stamp(new)));
         if *known == successor {
             return Ok(None);
+        }
+        if is_doubtful(new) == Some(true) && is_doubtful(old) != Some(true) {
+            return Ok(Some(PinReason::Corrupt));
         }
         let (old_file, new_file) = (DiskFile::open(old)?, DiskFile::open(new)?);
         let found = EtcdFile::open(new_file).and_then(|new| new.discontinuity_since(&EtcdFile::open(old_file)?));

@@ -6,13 +6,14 @@ use std::time::{Duration, SystemTime};
 
 use tonic::Status;
 
+use super::DOUBTFUL;
 use super::attempts::{Attempts, retry_delays};
 use super::directory::{Directory, DirectoryError, name};
 use crate::cause::why_none;
 use crate::client::{Client, Config};
 use crate::commands::Context;
 use crate::commands::one_member::current_header;
-use crate::download::{DownloadError, Pace, Requirements, save_to_file};
+use crate::download::{DownloadError, Pace, Requirements, is_doubtful, save_to_file};
 use crate::failure::{Failure, Result, status_text};
 use crate::go;
 use crate::logging::timestamp;
@@ -180,6 +181,9 @@ impl Schedule {
         let keep = self.keep;
         self.in_directory(move |directory| {
             directory.add_verified(&path);
+            if is_doubtful(&path) == Some(true) {
+                eprintln!("{} {DOUBTFUL}", timestamp());
+            }
             keep.map_or(Ok(()), |keep| directory.remove_old(cluster, now, keep))
         })
         .await

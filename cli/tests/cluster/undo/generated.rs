@@ -14,7 +14,7 @@ use quorate_api::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchResponse,
 };
 use quorate_api::mvccpb::event::EventType;
-use quorate_cli::client::{Client, Config};
+use quorate_cli::client::Client;
 use quorate_cli::watcher::Watcher;
 use quorate_core::rng::Rng;
 use serde_json::Value;
@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Shell;
 use super::times::{mark, with_archive};
-use crate::cluster::command::quoratectl;
+use crate::cluster::command::{client, quoratectl};
 
 const KEYS: u64 = 60;
 const KILLS: usize = 3;
@@ -258,21 +258,8 @@ fn interrupted_undos_from_the_archive_match_the_model() {
 }
 
 fn check_seeds(shell: Shell, archive: Option<&str>, seeds: Range<u64>) {
-    let config = Config {
-        endpoints: vec![shell.0.to_owned()],
-        dial_timeout: TIMEOUT,
-        command_timeout: Some(TIMEOUT),
-        keepalive_time: TIMEOUT,
-        keepalive_timeout: TIMEOUT,
-        max_request_bytes: 1 << 20,
-        max_recv_bytes: 1 << 20,
-        user: None,
-        token: None,
-        connector: quorate_tls::Connector::plain(),
-        is_secure: false,
-    };
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let (client, mut killed) = (Arc::new(Client::create(config).unwrap()), 0);
+        let (client, mut killed) = (Arc::new(client(shell.0)), 0);
         for seed in seeds.clone() {
             let case = Case::new(shell, client.clone(), seed).await;
             killed += timeout(TIMEOUT, case.check(archive)).await.unwrap_or_else(|_| panic!("seed {seed} hangs"));
