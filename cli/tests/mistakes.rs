@@ -148,6 +148,51 @@ fn stopped_and_hung_members() {
 
 #[test]
 #[ignore = "slow: waits for timeouts"]
+fn lost_disks() {
+    let empty = "--data-dir=$dir/empty# --initial-cluster-state=existing";
+    Site::new()
+        .healthy(3, "")
+        .kill(&[1, 2])
+        .start(&[1], 3, empty)
+        .until(
+            "--endpoints=$all doctor -w json",
+            &["lost their data (m1)", "that still have their data", "!does not help"],
+        )
+        .start(&[2], 3, empty)
+        .names("$all", "too many voters have lost their data (m1, m2)", "recovery.md#lost-quorum")
+        .until("--endpoints=$c0 doctor -w json", &["waiting does not help", "!start a majority", "!wait, or"])
+        .kill(&[0])
+        .names("$c1", "too many voters have lost their data (m1, m2)", "on their original data")
+        .healthy(3, "");
+}
+
+#[test]
+#[ignore = "slow: waits for timeouts"]
+fn a_lost_disk_of_two_with_authentication() {
+    Site::new()
+        .healthy(2, "")
+        .run("user add root:right")
+        .run("user grant-role root root")
+        .run("auth enable")
+        .start(&[1], 2, "--data-dir=$dir/empty")
+        .names("$c0 --user=root:right", "too many voters have lost their data", "!(m1)");
+}
+
+#[test]
+#[ignore = "slow: waits for timeouts"]
+fn a_member_that_was_restored_alone() {
+    let cluster = "--name=m1 --initial-cluster=m0=http://$p0,m1=http://$p1 --initial-advertise-peer-urls=http://$p1";
+    Site::new()
+        .healthy(1, "")
+        .run("snapshot save $dir/backup.db")
+        .run(&format!("snapshot restore $dir/backup.db --data-dir=$dir/restored {cluster}"))
+        .kill(&[0])
+        .start(&[1], 2, "--data-dir=$dir/restored")
+        .names("$c1", "waiting for m0 to start from the same backup", "#data-from-a-former-cluster");
+}
+
+#[test]
+#[ignore = "slow: waits for timeouts"]
 fn logins() {
     Site::new()
         .healthy(2, "")

@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join_all, select_ok};
 use quorate_api::etcdserverpb::{self as pb, MemberListRequest, StatusRequest};
 use quorate_api::quorate::upgrade::v1::LevelsRequest;
+use quorate_doctor::cause::Problem;
 pub(super) use quorate_doctor::cluster::Records;
 use quorate_doctor::kind;
 use tokio::task::JoinSet;
@@ -159,7 +160,10 @@ pub(super) fn several_clusters(count: usize) -> Failure {
 
 /// Returns whether an unusable endpoint may be a Quorate member that still serves its report.
 fn is_running(cause: &Cause) -> bool {
-    matches!(cause.kind, kind::STARTING | DISK_SPACE | MEMORY | HALTED | DIVERGED | STALEMATE | LEARNER)
+    matches!(
+        cause.kind,
+        kind::STARTING | kind::LOST_QUORUM | DISK_SPACE | MEMORY | HALTED | DIVERGED | STALEMATE | LEARNER
+    )
 }
 
 /// Fetches the reports of the members that run Quorate, and returns them by member ID.
@@ -272,6 +276,9 @@ async fn examine(client: &Client, endpoint: &str) -> Examination {
     answer.status = match one.status(StatusRequest {}).await {
         Err(status) if status.code() == Code::DeadlineExceeded && refused(&status).kind != LEARNER => {
             return Err(why_no_reply(client.config(), endpoint, &status).await);
+        }
+        Err(status) if refused(&status).kind == kind::NO_LEADER => {
+            return Err(setup::fetch(client.config(), endpoint).await.explain(Problem::NoLeader));
         }
         Err(status) => return Err(Refusal::of(&status).map_or_else(|| refused(&status), |it| not_used(endpoint, it))),
         Ok(status) => status,

@@ -6,9 +6,10 @@ use std::time::Duration;
 use quorate_api::etcdserverpb::{self as pb, StatusResponse};
 
 use crate::Page;
-use crate::cause::{Cause, SHORT_OF_DISK, SHORT_OF_MEMORY};
+use crate::cause::{Cause, Problem, SHORT_OF_DISK, SHORT_OF_MEMORY};
+use crate::data_loss::DataLoss;
 use crate::expiry::WARNING_DAYS;
-use crate::kind;
+use crate::{kind, runbook};
 
 /// The largest tolerated clock difference between members. etcd warns at the same difference.
 const CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
@@ -46,6 +47,8 @@ pub struct Cluster {
     pub members: Vec<Member>,
     /// The member ID and name of each active alarm.
     pub alarms: Vec<(u64, String)>,
+    /// The voters that have lost their data, if there is no leader.
+    pub data_loss: Option<DataLoss>,
 }
 
 /// A problem and its suggested fix.
@@ -280,11 +283,8 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             add(member, kind, problem, &advice);
         }
         if answer.status.leader == 0 {
-            let advice = match has_majority {
-                true => "a majority is running, so check the peer URLs and the network between the members",
-                false => "start a majority of the members, and check the network between them",
-            };
-            add(member, kind::NO_LEADER, "has no leader, so it cannot accept writes".into(), advice);
+            let Cause { kind, problem, advice } = why_no_leader(cluster, has_majority);
+            add(member, kind, problem, &advice);
         }
     }
     for (id, alarm) in &cluster.alarms {
@@ -295,11 +295,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
                 format!("the store is below its quota, so run alarm disarm. If the alarm returns: {FREE_SPACE}")
             }
             "NOSPACE" => FREE_SPACE.to_owned(),
-            _ => {
-                "if writes still work, wait, because the member is being rebuilt. Otherwise stop writing, run endpoint \
-                  hashkv --cluster, and replace the member whose hash differs"
-                    .to_owned()
-            }
+            _ => format!("{}: see {}", corruption_advice(*id, voters), runbook::CORRUPT_ALARM),
         };
         add(&subject, kind::ALARM, format!("the {alarm} alarm is active"), &advice);
     }
@@ -373,6 +369,36 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         add("cluster", kind::EVEN_VOTERS, problem, "add or remove a member to get an odd number of voters");
     }
     found
+}
+
+/// Diagnoses a member that responds, but has no leader. `has_majority` is whether most voters respond.
+fn why_no_leader(cluster: &Cluster, has_majority: bool) -> Cause {
+    if let Some(loss) = &cluster.data_loss {
+        return loss.cause();
+    }
+    let advice = match has_majority {
+        true => "a majority is running, so check the peer URLs and the network between the members".to_owned(),
+        false => Cause::from(Problem::NoLeader).advice,
+    };
+    Cause::new(kind::NO_LEADER, "has no leader, so it cannot accept writes", advice)
+}
+
+/// Returns the advice for a CORRUPT alarm that names `member`, in a cluster with this many `voters`.
+fn corruption_advice(member: u64, voters: usize) -> &'static str {
+    match (member, voters) {
+        (0, _) => {
+            "no majority agrees on the data, so waiting does not help. Restore the latest backup from before the alarm \
+             into empty members"
+        }
+        (_, ..=2) => {
+            "only a cluster of three or more voters rebuilds a member, so waiting does not help. Take a backup under a \
+             new name, and replace the member's disk"
+        }
+        _ => {
+            "if writes still work, wait, because the member is being rebuilt. Otherwise stop writing, run endpoint hashkv \
+             --cluster, and replace the member whose hash differs"
+        }
+    }
 }
 
 /// The percentage of its quota that a member has used. etcd's quota limits the file size, and Quorate's limits the
@@ -465,6 +491,17 @@ mod tests {
             [],
             "a migration from etcd is not an unfinished upgrade"
         );
+    }
+
+    #[test]
+    fn only_a_corrupt_member_that_can_be_rebuilt_is_waited_for() {
+        for (named, voters, passes) in [(2, 3, true), (0, 3, false), (2, 2, false), (1, 1, false)] {
+            let members = (1..=voters).map(member).collect();
+            let cluster = Cluster { members, alarms: vec![(named, "CORRUPT".into())], ..Default::default() };
+            let advice = &diagnose(&cluster)[0].advice;
+            assert_eq!(!advice.contains("waiting does not help"), passes, "{advice}");
+            assert!(advice.ends_with("recovery.md#corrupt-alarm"), "{advice}");
+        }
     }
 
     #[test]

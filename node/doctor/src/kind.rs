@@ -33,6 +33,8 @@ pub const PEER: &str = "peer";
 pub const OTHER_CLUSTER: &str = "other-cluster";
 /// A member has no leader.
 pub const NO_LEADER: &str = "no-leader";
+/// So many voters have lost their data that the cluster can never elect a leader again.
+pub const LOST_QUORUM: &str = "lost-quorum";
 /// There is a leader, but no write commits.
 pub const NO_COMMIT: &str = "no-commit";
 /// The alarm NOSPACE or CORRUPT is active.
@@ -75,7 +77,8 @@ pub const EVEN_VOTERS: &str = "even-voters";
 /// The archive is behind, has a failing task or a new gap, or lacks the keys of an encrypted timeline. Or the members
 /// differ in its location, storage, keys or retention.
 pub const ARCHIVE: &str = "archive";
-/// The latest backup in `--backups` is missing, damaged, or older than `--max-backup-age`.
+/// The latest backup in `--backups` is missing, damaged, from the time of a CORRUPT alarm, or older than
+/// `--max-backup-age`.
 pub const BACKUP: &str = "backup";
 
 /// During a migration, a majority runs but cannot elect a leader.

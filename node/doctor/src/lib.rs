@@ -8,6 +8,7 @@ pub mod cause;
 pub mod certificates;
 pub mod checkup;
 pub mod cluster;
+pub mod data_loss;
 pub mod expiry;
 pub mod kind;
 pub mod migration;
@@ -15,6 +16,7 @@ mod page;
 mod placement;
 mod quotas;
 pub mod reports;
+mod runbook;
 pub mod setup;
 
 pub use self::cause::Cause;

@@ -33,11 +33,21 @@ pub struct Reported {
 }
 
 impl Setups {
-    /// Corrects the diagnosis of each unreachable member about which its peers know more.
+    /// Corrects the diagnosis of each member about which the reports know more.
     pub fn refine(&self, examined: &mut Examined, records: &Records) {
         for cluster in &mut examined.clusters {
             let reports = self.0.range((cluster.id, 0)..=(cluster.id, u64::MAX));
+            // A member that is cut off may not know that the others have a leader.
+            let has_leader = cluster.leader().is_some_and(|(leader, _)| leader != 0);
+            cluster.data_loss =
+                reports.clone().filter_map(|(_, it)| it.setup.data_loss.clone()).max().filter(|_| !has_leader);
+            let lost_quorum = cluster.data_loss.as_ref().filter(|loss| loss.is_quorum_lost());
             for member in &mut cluster.members {
+                if let (Some(loss), Err(cause @ Cause { kind: kind::STARTING | kind::NO_LEADER, .. })) =
+                    (lost_quorum, &mut member.answer)
+                {
+                    *cause = loss.cause();
+                }
                 let Err(cause @ Cause { kind: kind::UNREACHABLE | kind::SILENT, .. }) = &mut member.answer else {
                     continue;
                 };
@@ -198,7 +208,9 @@ pub fn members(examined: &Examined) -> impl Iterator<Item = (&Cluster, &Member)>
 
 /// Describes the failed connections to members that are running. Any other member has a finding of its own.
 pub fn broken_links(cluster: &Cluster, setup: &Setup) -> impl Iterator<Item = Cause> {
-    let is_running = |member: &&Member| member.answer.as_ref().err().is_none_or(|cause| cause.kind == kind::STARTING);
+    let is_running = |member: &&Member| {
+        member.answer.as_ref().err().is_none_or(|cause| matches!(cause.kind, kind::STARTING | kind::LOST_QUORUM))
+    };
     cluster.members.iter().filter(is_running).filter_map(|member| {
         let mut peer = setup.peers.iter().find(|peer| peer.id == member.id)?.clone();
         peer.name = member.label();

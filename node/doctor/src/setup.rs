@@ -3,7 +3,9 @@
 use serde_json::Value;
 
 use crate::cause::{Cause, Problem};
+use crate::data_loss::DataLoss;
 use crate::kind::{self, OTHER_CLUSTER};
+use crate::runbook;
 
 /// The parsed page. Texts are empty if the member withholds them because authentication is enabled.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +20,9 @@ pub struct Setup {
     pub ignores_initial_cluster: bool,
     pub leader_priority: u64,
     pub peers: Vec<Peer>,
+    pub data_loss: Option<DataLoss>,
+    /// Whether the member was restored offline, and waits for others with the same state.
+    pub waits_after_restore: bool,
 }
 
 /// The result of the member's latest attempt to dial another member.
@@ -58,6 +63,8 @@ impl Setup {
             ignores_initial_cluster: page["ignores_initial_cluster"] == true,
             leader_priority: page["leader_priority"].as_u64().unwrap_or(0),
             peers,
+            data_loss: DataLoss::parse(&page),
+            waits_after_restore: page["waits_after_restore"] == true,
         }
     }
 
@@ -78,7 +85,20 @@ impl Setup {
         if matches!(problem, Problem::OutOfService(_) | Problem::NoCommit) {
             return problem.into();
         }
-        let cause = Cause::from(problem);
+        let cause = match (&self.data_loss, problem) {
+            (Some(loss), _) if loss.is_quorum_lost() => return loss.cause(),
+            (Some(loss), _) => loss.cause(),
+            (None, Problem::AwaitingMembers(names)) if self.waits_after_restore => Cause::new(
+                kind::STARTING,
+                format!("was restored offline, and is waiting for {names} to start from the same backup"),
+                format!(
+                    "restore that backup for {names} too. A member that is already running has other data, so waiting \
+                     for it does not help: see {}",
+                    runbook::FORMER_CLUSTER
+                ),
+            ),
+            (None, problem) => problem.into(),
+        };
         let failed = || self.peers.iter().filter_map(|peer| Some((peer, peer.cause()?)));
         let problems = Vec::from_iter(failed().map(|(_, cause)| cause.problem)).join(", and ");
         match failed().find(|(peer, _)| !peer.may_be_down()) {

@@ -95,6 +95,8 @@ pub struct Server {
     pub(crate) v2_passwords: Passwords,
     /// The current obstacles to writes, for the Status call and for health checks.
     pub(crate) obstacles: tokio::sync::watch::Sender<Obstacles>,
+    /// The voters that have lost their data. It is empty while there is a leader.
+    pub(crate) data_loss: tokio::sync::watch::Sender<crate::peer::data_loss::DataLoss>,
     /// The server itself, for work on other threads.
     pub(crate) this: Weak<Self>,
 }

@@ -55,6 +55,7 @@ use crate::v2::{self, V2};
 mod ages;
 mod archived;
 mod configure;
+mod corruption;
 mod disk_space;
 mod founding;
 mod from_etcd;
@@ -229,6 +230,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         archive_orders,
         v2_passwords: Passwords::default(),
         obstacles: Default::default(),
+        data_loss: Default::default(),
         member: member.clone(),
         settings: settings(config, Responder { cluster, member: id }),
         metrics,
@@ -353,6 +355,7 @@ fn spawn_background_tasks(
         task::spawn(scrub(Arc::clone(server), config.scrub_interval)),
         task::spawn(leaderless::log_lost_quorum(Arc::clone(server), Arc::clone(directory))),
         task::spawn(status_line::report(Arc::clone(server), Arc::clone(directory))),
+        task::spawn(corruption::log_alarms(Arc::clone(server))),
         task::spawn(disk_space::monitor(Arc::clone(server), disks)),
         task::spawn(disk_space::explain_alarms(Arc::clone(server))),
         task::spawn(v2::warn_if_open(Arc::clone(server), config.has_v2)),

@@ -1,7 +1,7 @@
 //! The known reasons why an endpoint cannot be used, how errors map to them, and the advice for each.
 
 use super::{Cause, DISK_SPACE, SHORT_OF_DISK, SHORT_OF_MEMORY};
-use crate::kind;
+use crate::{kind, runbook};
 
 /// A known reason why an endpoint cannot be used. The strings are details that appear in the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,7 +156,11 @@ impl From<Problem> for Cause {
             Problem::NoLeader => Self::new(
                 kind::NO_LEADER,
                 "has no leader, so it cannot accept logins or writes",
-                "start a majority of the members, and check the network between them",
+                format!(
+                    "start a majority of the members, and check the network between them. If a majority is lost for good, \
+                     see {}",
+                    runbook::LOST_QUORUM
+                ),
             ),
             Problem::LoginTimedOut => unreachable(
                 "accepts connections, but does not complete a login",
@@ -169,7 +173,11 @@ impl From<Problem> for Cause {
             Problem::Starting => Self::new(
                 kind::STARTING,
                 "is starting and has not caught up with a leader yet",
-                "wait, or start the other members if no majority is running; the member's log shows what it is waiting for",
+                format!(
+                    "wait, or start the other members if no majority is running; the member's log shows what it is waiting \
+                     for. If a majority is lost for good, see {}",
+                    runbook::LOST_QUORUM
+                ),
             ),
             Problem::AwaitingMembers(names) => Self::new(
                 kind::STARTING,

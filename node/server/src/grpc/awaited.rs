@@ -1,4 +1,4 @@
-//! Names the members that a new cluster is waiting for, for logs and health checks.
+//! Names the members that a cluster without a leader is waiting for, for logs and health checks.
 
 use quorate_core::NodeId;
 use quorate_core::raft::Raft;
@@ -10,6 +10,18 @@ impl Server {
     pub(crate) fn awaited_members(&self) -> Option<String> {
         let missing = self.member.with_raft(Raft::missing_initial_members);
         (!missing.is_empty()).then(|| format!("waiting for initial members to start: {}", self.names(&missing)))
+    }
+
+    /// Describes the loss of so much data that the cluster can never elect a leader, if this member has found one.
+    pub(crate) fn lost_quorum(&self) -> Option<String> {
+        let loss = self.data_loss.borrow().clone();
+        loss.is_quorum_lost.then(|| {
+            format!(
+                "the quorum is lost for good, because too many voters have lost their data ({}); waiting does not help, \
+                 see docs/operations/recovery.md#lost-quorum",
+                self.names(&loss.voters)
+            )
+        })
     }
 
     /// Lists the members by name, or by ID if the name is unknown.

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::header;
+use quorate_core::NodeId;
+use quorate_core::raft::Raft;
 use quorate_member::url::Url;
 use serde_json::{Value, json};
 
@@ -44,12 +46,17 @@ fn page(config: &MemberConfig, server: &Server, directory: &Directory) -> Value 
     let is_other_cluster = config.state == ClusterState::New && config.cluster != server.settings.responder.cluster;
     let members = published.view.members();
     let member_urls = Vec::from_iter(members.iter().filter(|_| is_open).filter_map(|it| it.client_urls.first()));
+    let loss = server.data_loss.borrow().clone();
+    let label = |id: &NodeId| if is_open { server.names(&[*id]) } else { format!("{:x}", id.0) };
     json!({
         "client_urls": member_urls,
         "data_dir": std::path::absolute(&config.data_dir).ok().filter(|_| is_open).map(|it| it.display().to_string()),
         "unused_client_certificate": is_unused(&config.client_tls, &client_urls),
         "unused_peer_certificate": is_unused(&config.peer_tls, &[&config.listen_peer_urls, &directory.others()]),
         "ignores_initial_cluster": is_other_cluster && config.initial_cluster.len() > 1 && is_alone,
+        "voters_without_data": Vec::from_iter(loss.voters.iter().map(label)),
+        "is_quorum_lost": loss.is_quorum_lost,
+        "waits_after_restore": server.member.with_raft(Raft::waits_after_restore),
         "leader_priority": config.leader_priority,
         "peers": peers.collect::<Vec<_>>(),
     })

@@ -34,8 +34,10 @@ fn describe(server: &Server, directory: &Directory) -> String {
         let is_serving = server.member.gate().borrow().phase() == Phase::Serving;
         return if is_serving { "serving clients" } else { "catching up with the leader" }.to_owned();
     }
-    server.awaited_members().unwrap_or_else(|| match server.names(&directory.unreachable()).as_str() {
-        "" => "waiting for a quorum to elect a leader".to_owned(),
-        names => format!("waiting for a quorum; unreachable members: {names}"),
+    server.awaited_members().or_else(|| server.lost_quorum()).unwrap_or_else(|| {
+        match server.names(&directory.unreachable()).as_str() {
+            "" => "waiting for a quorum to elect a leader".to_owned(),
+            names => format!("waiting for a quorum; unreachable members: {names}"),
+        }
     })
 }

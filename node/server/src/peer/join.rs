@@ -199,7 +199,7 @@ pub(crate) async fn store_bytes(joined: &Joined, connector: &Connector) -> Optio
     }
 }
 
-async fn ask(
+pub(super) async fn ask(
     url: &Url,
     incarnation: Option<pb::MemberIncarnation>,
     connector: &Connector,

@@ -258,6 +258,25 @@ mod tests {
     }
 
     #[test]
+    fn the_report_of_one_member_explains_why_no_member_has_a_leader() {
+        for (is_quorum_lost, expected) in [
+            (true, "m3 lost-quorum, m1 lost-quorum, m2 lost-quorum"),
+            (false, "m3 no-leader, m1 no-leader, m2 no-leader"),
+        ] {
+            let result = after(|visits| {
+                let leaderless = json!({ "version": "3.7.0" }).to_string();
+                visits.iter_mut().for_each(|visit| visit["status"] = leaderless.clone().into());
+                visits[2]["status"] = Value::Null;
+                visits[2]["health"] = r#"{"reason":"RAFT NO LEADER"}"#.into();
+                let setup = json!({ "voters_without_data": ["m3", "m2"], "is_quorum_lost": is_quorum_lost });
+                visits[0]["setup"] = setup.to_string().into();
+            });
+            assert_eq!(summary(&result), expected);
+            assert!(result["findings"][1]["problem"].to_string().contains("lost their data (m2, m3)"), "{result}");
+        }
+    }
+
+    #[test]
     fn the_number_of_findings_is_limited() {
         let errors = Vec::from_iter((0..ERRORS_MAX).map(|number| format!("error {number}")));
         let status = json!({ "leader": "1", "errors": errors }).to_string();
