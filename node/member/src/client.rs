@@ -3,7 +3,7 @@
 //!
 //! - [`Balancer`] chooses an endpoint for each attempt, and finds the endpoints that are behind the others.
 //! - [`Call`] decides when an attempt is abandoned, and whether it is repeated.
-//! - [`Lease`] decides when a lease is renewed, and when it counts as lost.
+//! - [`Lease`] decides when a lease is renewed, and when its holder must stop.
 //! - [`restore`] makes the calls of an online restore.
 //!
 //! The policy relies only on behavior that Quorate and etcd have in common.

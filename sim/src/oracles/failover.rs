@@ -1,6 +1,7 @@
 //! The promises of the failover policy of `quoratectl` and the proxies.
 //!
-//! Under any faults, no write is applied twice. While a majority is healthy:
+//! Under any faults, no write is applied twice, and a holder gives its lease up before that expires. While a majority is
+//! healthy:
 //! - No client loses its lease.
 //! - After the time for an election, every call succeeds, and every watch delivers acknowledged writes promptly. Only a
 //!   member that is overloaded may refuse a write.
@@ -19,8 +20,8 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 
 /// The TTL of the clients' leases.
 pub(crate) const TTL: Ttl = Ttl(15);
-/// The time from when a renewal is due until its lease expires. It is enough for an election with some split votes.
-const RENEWAL_TIME: Nanos = TTL.0.unsigned_abs() * SECOND / 3 * 2;
+/// The time from when a renewal is due until its holder gives up. It is enough for an election with some split votes.
+const RENEWAL_TIME: Nanos = TTL.0.unsigned_abs() * SECOND / 100 * 85;
 /// The time for the majority to elect a leader, with some split votes.
 const ELECTION_TIME: Nanos = 8 * SECOND;
 /// The longest delay of a watch event, which includes one move to another member.

@@ -105,6 +105,16 @@ impl Leases {
         self.check_end(id)
     }
 
+    /// Checks a holder that relies on the lease `until` this time.
+    ///
+    /// # Errors
+    /// The lease has ended before that time. If it does so later, [`Leases::check_change`] fails.
+    pub(crate) fn check_holder(&mut self, id: LeaseId, until: Nanos) -> Verdict {
+        let lifetime = self.lifetimes.entry(id).or_default();
+        lifetime.until = lifetime.until.max(until);
+        self.check_end(id)
+    }
+
     /// The revocation of the lease was answered.
     pub(crate) fn observe_revocation(&mut self, id: LeaseId, now: Nanos) {
         self.revoked.insert(id, now);
@@ -288,6 +298,15 @@ mod tests {
         let mut leases = Leases::new(SECOND);
         leases.check_ttl_reply(ID, Ttl(10), SECOND).unwrap();
         leases.check_change(&LeaseChange::Revoked(ID), 11 * SECOND).unwrap();
+    }
+
+    #[test]
+    fn a_holder_must_give_its_lease_up_before_that_ends() {
+        for (until, is_in_time) in [(10 * SECOND, true), (12 * SECOND, false)] {
+            let mut leases = Leases::new(SECOND);
+            leases.check_holder(ID, until).unwrap();
+            assert_eq!(leases.check_change(&LeaseChange::Revoked(ID), 11 * SECOND).is_ok(), is_in_time);
+        }
     }
 
     #[test]

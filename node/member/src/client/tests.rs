@@ -168,7 +168,18 @@ fn a_reply_that_keeps_arriving_is_not_abandoned() {
 fn a_lease_lasts_from_when_its_renewal_was_sent_and_failures_do_not_extend_it() {
     let at = |millis| Instant(0) + millis * MILLI;
     let mut lease = Lease::new(at(1_000), 9);
-    assert_eq!((lease.due(), lease.expires()), (at(4_000), at(10_000)));
+    assert_eq!((lease.due(), lease.expires()), (at(1_900), at(10_000)));
     (0..2).for_each(|_| lease.failed(at(5_000)));
     assert_eq!((lease.due(), lease.expires()), (at(5_020), at(10_000)));
+}
+
+#[test]
+fn a_holder_renews_early_and_ends_before_its_lease_can_expire() {
+    let at = |millis| Instant(0) + millis * MILLI;
+    for (ttl, times) in
+        [(1, [100, 800, 800]), (2, [200, 1_600, 1_800]), (10, [1_000, 8_000, 9_500]), (600, [5_000, 480_000, 570_000])]
+    {
+        let lease = Lease::new(at(0), ttl);
+        assert_eq!([lease.due(), lease.stop_at(), lease.lost_at()], times.map(at), "{ttl}");
+    }
 }

@@ -19,7 +19,7 @@ use crate::env::event::{Event, queue};
 use crate::env::situations::Situation;
 use crate::env::{Env, RunStage};
 use crate::oracles::failover::TTL;
-use crate::oracles::{Verdict, Violation};
+use crate::oracles::{Oracles, Verdict, Violation};
 use crate::plan::call::CallError;
 use crate::plan::script::RequestKind;
 use crate::plan::wire;
@@ -187,13 +187,13 @@ impl Client {
         if context.env.stage == RunStage::Ending && !std::mem::replace(&mut self.is_finishing, true) {
             self.jobs.iter_mut().filter(|job| job.began > now).for_each(|job| (job.began, job.due) = (now, now));
         }
-        if let Some((id, lease)) = self.lease.take_if(|(_, lease)| now >= lease.expires())
+        if let Some((id, lease)) = self.lease.take_if(|(_, lease)| now >= lease.lost_at())
             && !context.oracles.leases.was_ended_by_restore(id)
         {
             context.oracles.suspicions.tolerate(context.oracles.failover.check_lost_lease(
                 number,
                 now.0,
-                lease.expires().0,
+                lease.lost_at().0,
             ))?;
         }
         self.endpoints.poll(context);
@@ -219,7 +219,7 @@ impl Client {
     /// Returns the time of the next step. The oracles need one at least once a second.
     fn deadline(&mut self, now: Instant) -> Nanos {
         let mut times = vec![self.endpoints.take_deadline(), self.watch.deadline(&self.endpoints)];
-        times.extend(self.lease.map(|(_, lease)| lease.expires()));
+        times.extend(self.lease.map(|(_, lease)| lease.lost_at()));
         for job in &self.jobs {
             let next = job.attempt.map_or(job.due, |(attempt, _)| self.endpoints.abandon_at(&job.call, attempt));
             times.extend([next, job.began + COMMAND_TIMEOUT]);
@@ -261,6 +261,12 @@ impl Client {
         Ok(Some(Job::new(work, at.max(Instant(now.0 + 1)), context.flaw)))
     }
 
+    /// Relies on the lease `id` until its schedule counts it as lost.
+    fn hold(&mut self, oracles: &mut Oracles, id: LeaseId, lease: Lease) -> Verdict {
+        self.lease = Some((id, lease));
+        oracles.leases.check_holder(id, lease.lost_at().0)
+    }
+
     fn record_reply(&mut self, context: &mut Context<'_>, job: &Job, reply: Bytes) -> Verdict {
         let (oracle, now) = (&mut context.oracles.failover, context.now);
         match job.work {
@@ -271,19 +277,19 @@ impl Client {
             Work::Get => {}
             Work::Grant => {
                 let reply: pb::LeaseGrantResponse = wire::message(reply);
-                self.lease = Some((LeaseId(reply.id), Lease::new(job.began, reply.ttl)));
+                self.hold(context.oracles, LeaseId(reply.id), Lease::new(job.began, reply.ttl))?;
             }
             Work::Renew(id) => {
                 let reply: pb::LeaseKeepAliveResponse = wire::message(reply);
                 if reply.ttl > 0 {
-                    self.lease = Some((id, Lease::new(job.began, reply.ttl)));
+                    self.hold(context.oracles, id, Lease::new(job.began, reply.ttl))?;
                 } else if let Some((_, lease)) = self.lease.take()
                     && !context.oracles.leases.was_ended_by_restore(id)
                 {
                     context.oracles.suspicions.tolerate(oracle.check_lost_lease(
                         self.endpoints.number,
                         now,
-                        lease.expires().0,
+                        lease.lost_at().0,
                     ))?;
                 }
             }
