@@ -189,7 +189,6 @@ fn status_fields(status: &StatusResponse, style: Style, out: &mut Text) {
     out.field("Leader", super::id(status.leader, style));
     out.field("IsLearner", status.is_learner);
     out.field("RaftIndex", status.raft_index);
-    out.field("RaftTerm", status.raft_term);
     out.field("RaftAppliedIndex", status.raft_applied_index);
     out.field("Errors", format!("[{}]", status.errors.join(" ")));
 }
