@@ -2,10 +2,12 @@
 
 use std::io::{BufRead, BufReader, IsTerminal as _, Read as _, Stdin};
 
+use quorate_system::secrets::HIDDEN;
+
 use crate::failure::{Failure, Result};
 use crate::flags::Word;
 use crate::go;
-use crate::terminal::is_read_on;
+use crate::terminal::{is_read_on, may_show_values};
 
 /// The size limit of a script, or of a value on stdin, unless `--max-request-bytes` allows a larger request.
 pub(crate) const INPUT_MAX: usize = 16 << 20;
@@ -33,13 +35,18 @@ pub(crate) struct Script<R> {
     limit: usize,
     /// Bytes that count against the limit.
     used: usize,
-    is_at_start: bool,
+    lines_read: usize,
 }
 
 impl<R: BufRead> Script<R> {
     /// A script of at most `limit` bytes.
     pub(crate) fn new(input: R, limit: usize) -> Self {
-        Self { input, limit, used: 0, is_at_start: true }
+        Self { input, limit, used: 0, lines_read: 0 }
+    }
+
+    /// The number of the line that was read last, counted from 1.
+    pub(crate) fn line_number(&self) -> usize {
+        self.lines_read
     }
 
     /// The next line, with its newline if it has one. The line is empty at the end of the input.
@@ -52,7 +59,8 @@ impl<R: BufRead> Script<R> {
             return Err(Failure::invalid_input(format!("the input is longer than the limit of {} bytes", self.limit)));
         }
         self.used += line.len();
-        if std::mem::take(&mut self.is_at_start) {
+        self.lines_read += 1;
+        if self.lines_read == 1 {
             if line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff") {
                 return Err(Failure::invalid_input("the input is encoded as UTF-16: save it as UTF-8"));
             }
@@ -112,13 +120,18 @@ pub(crate) fn shown(line: &[u8]) -> String {
     if line.len() > SHOWN_MAX { format!("{text}...") } else { text.into_owned() }
 }
 
+/// Returns `text` as [`shown`] does, unless the message must not quote a value, which any part of a malformed line may be.
+pub(crate) fn echoed(text: &[u8]) -> String {
+    if may_show_values() { shown(text) } else { HIDDEN.to_owned() }
+}
+
 /// Refuses a line with more than two `arguments`, unless the third starts a comment. etcdctl ignores the extra
 /// arguments, so it stores `hello` for `put key hello world`.
 pub(crate) fn check_argument_count(arguments: &[Word], line: &[u8]) -> Result<()> {
     match arguments.get(2) {
         Some(extra) if !extra.starts_with(b"#") => Err(Failure::invalid_input(format!(
             "too many arguments: {} (put quotes around a key or value that contains spaces)",
-            shown(line)
+            echoed(line)
         ))),
         _ => Ok(()),
     }

@@ -31,6 +31,12 @@ pub(crate) fn is_read_on(stream: &impl AsFd) -> bool {
     is_enabled() && known.map_or_else(ask, |known| *known.get_or_init(ask))
 }
 
+/// Whether a message on stderr may quote a value that the user has not asked for. Anything but a terminal may be a log, and the
+/// value may be a secret. Under the names of etcd's tools, the messages quote as much as theirs do.
+pub(crate) fn may_show_values() -> bool {
+    !is_enabled() || is_read_on(&stderr())
+}
+
 /// An ANSI colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Colour {

@@ -31,10 +31,10 @@ pub fn split(line: &[u8]) -> Result<Vec<Word>, SplitError> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
     while !rest.is_empty() {
         if words.len() == WORDS_MAX {
-            return Err(SplitError::TooManyWords(script::shown(line)));
+            return Err(SplitError::TooManyWords(script::echoed(line)));
         }
         let (word, tail) =
-            first_word(rest).map_err(|reason| SplitError::Syntax { line: script::shown(line), reason })?;
+            first_word(rest).map_err(|reason| SplitError::Syntax { line: script::echoed(line), reason })?;
         words.push(word);
         rest = tail.trim_ascii_start();
     }

@@ -16,6 +16,7 @@ use crate::commands::guarded::has_revision;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::{Args, Flag};
 use crate::print::Format;
+use crate::terminal::{is_read_on, may_show_values};
 use crate::{go, session};
 
 pub(super) const IF_ABSENT: Flag = Flag::bool("if-absent", "write only if the key does not exist");
@@ -108,16 +109,21 @@ impl Unwritten {
     }
 
     /// Returns the failure to exit with. After a conflict, the formats for programs also print the key as `get` does.
+    /// The value appears only on a terminal, or with `--prev-kv`.
     pub(super) fn report(self, context: &Context) -> Failure {
         let is_unknown = self.is_unknown();
         match self {
-            Self::Conflict { key, found } => {
+            Self::Conflict { key, mut found } => {
+                let is_asked = context.args.is_given("prev-kv") && context.args.bool("prev-kv");
+                let state = describe(found.kvs.first(), is_asked || may_show_values());
+                if !is_asked && !is_read_on(&std::io::stdout()) {
+                    found.kvs.iter_mut().for_each(|kv| kv.value.clear());
+                }
                 if context.printer.format != Format::Simple
                     && let Err(failure) = context.printer.show(&found)
                 {
                     return failure;
                 }
-                let state = found.kvs.first().map_or_else(|| "does not exist".to_owned(), describe);
                 Failure::unmet(format!("the condition has failed, so nothing was changed: {} {state}", go::quote(&key)))
             }
             Self::Failed(status) if is_unknown => Failure::unknown_outcome(format!(
@@ -133,8 +139,10 @@ fn malformed() -> Unwritten {
     Unwritten::Failed(Status::internal("the reply to the transaction lacks its result"))
 }
 
-fn describe(kv: &KeyValue) -> String {
-    format!("was last modified at revision {}, and holds {}", kv.mod_revision, quote_start(&kv.value))
+fn describe(kv: Option<&KeyValue>, shows_value: bool) -> String {
+    let Some(kv) = kv else { return "does not exist".to_owned() };
+    let value = if shows_value { format!(", and holds {}", quote_start(&kv.value)) } else { String::new() };
+    format!("was last modified at revision {}{value}", kv.mod_revision)
 }
 
 /// Quotes `value` for a message, and shortens it if it is long.

@@ -81,7 +81,7 @@ fn read_stdin(limit: usize, prompts: bool) -> Result<(TxnRequest, Vec<String>)> 
         None => Ok(request),
         Some(text) => Err(Failure::invalid_input(format!(
             "text after the end of the transaction: {} (each empty line ends one of the three blocks)",
-            script::shown(&text)
+            script::echoed(&text)
         ))),
     }
 }
@@ -96,7 +96,7 @@ fn read(script: &mut Script<impl BufRead>, prompts: bool) -> Result<(TxnRequest,
     Ok((TxnRequest { compare, success, failure }, unnamed))
 }
 
-/// Parses lines up to the next empty line. Under the name quoratectl, `form` follows the error about a line.
+/// Parses lines up to the next empty line. Under the name quoratectl, the number of a wrong line and `form` follow its error.
 fn block<T>(
     script: &mut Script<impl BufRead>,
     prompt: Option<&str>,
@@ -119,23 +119,27 @@ fn block<T>(
                     "a block has more than the limit of {BLOCK_LINES_MAX} lines"
                 )));
             }
-            line => items.push(parse(line).map_err(|it| if terminal::is_enabled() { it.and(form) } else { it })?),
+            line => items.push(parse(line).map_err(|failure| match terminal::is_enabled() {
+                true => failure.and(&format!("The mistake is in line {}. {form}", script.line_number())),
+                false => failure,
+            })?),
         }
     }
 }
 
 /// Reads `target("key") op "value"`.
 fn compare(bytes: &[u8]) -> Result<Compare> {
-    let line = script::shown(bytes);
+    let line = script::echoed(bytes);
     let malformed = |why: String| Failure::invalid_input(format!("malformed comparison: {line}{why}"));
     let text =
         str::from_utf8(bytes).map_err(|_| malformed(r" (it must be UTF-8: write other bytes as \xff)".into()))?;
     let Some((target, rest)) = text.split_once('(') else { return Err(malformed(String::new())) };
     let (key, op, value) = parts(rest);
-    let (target, op) = (&*script::shown(target.as_bytes()), &*script::shown(op.as_bytes()));
+    let [shown_target, shown_op] = [target, op].map(|text| script::echoed(text.as_bytes()));
     let Some((value, rest)) = value else {
         let key = go::quote(&key[..key.len().min(script::SHOWN_MAX)]);
-        return Err(malformed(format!("; got {target}({key}) {op} \"\"")));
+        let parsed = format!("; got {shown_target}({key}) {shown_op} \"\"");
+        return Err(malformed(if terminal::may_show_values() { parsed } else { String::new() }));
     };
     // etcdctl ignores the rest, even if it is a second condition.
     let is_comment = rest.starts_with(char::is_whitespace) && rest.trim_start().starts_with('#');
@@ -155,14 +159,14 @@ fn compare(bytes: &[u8]) -> Result<Compare> {
         "lease" => {
             (CompareTarget::Lease, TargetUnion::Lease(id::lease(&digits).map_err(|_| invalid(&id::advice(&digits)))?))
         }
-        _ => return Err(malformed(format!(" (unknown target {target})"))),
+        _ => return Err(malformed(format!(" (unknown target {shown_target})"))),
     };
     let result = match op {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
         "<" => CompareResult::Less,
         ">" => CompareResult::Greater,
-        _ => return Err(malformed(format!(" (unknown result op {op})"))),
+        _ => return Err(malformed(format!(" (unknown result op {shown_op})"))),
     };
     Ok(Compare {
         result: result.into(),
@@ -196,10 +200,10 @@ fn quoted(text: &str) -> Option<Quoted<'_>> {
 
 /// Reads a `get`, `put` or `del` with its flags. Adds the [`kv::unnamed_keys`] of a `del` to `unnamed`.
 fn operation(line: &[u8], unnamed: &mut Vec<String>) -> Result<RequestOp> {
-    let invalid = || Failure::invalid_input(format!("invalid txn request: {}", script::shown(line)));
+    let invalid = || Failure::invalid_input(format!("invalid txn request: {}", script::echoed(line)));
     let mut words = words::split(line).map_err(|error| Failure::invalid_input(error.to_string()))?;
     if words.len() < 2 {
-        return Err(Failure::invalid_input(format!("invalid txn compare request: {}", script::shown(line))));
+        return Err(Failure::invalid_input(format!("invalid txn compare request: {}", script::echoed(line))));
     }
     // As on the command line, flags may come first and the command may be abbreviated.
     let typed = words.remove(*find::positions(&[], &words).first().ok_or_else(invalid)?);

@@ -32,7 +32,8 @@ async fn a_malformed_transaction_changes_nothing() {
         ("\ndel \"CORP\\jdoe/\" --prefix\n\n\n", "must start an escape"),
         ("\nput a 2\n\n", "Error: EOF\nThe script ended early"),
         ("\nput a hello world\n\n\n", "too many arguments"),
-        ("\nput a 2\n\n\nput a 3\n\n", "text after the end of the transaction: put a 3"),
+        ("\nput a 2\nset a 3\n\n\n", "The mistake is in line 3."),
+        ("\nput a 2\n\n\nput a 3\n\n", "text after the end of the transaction"),
         (&format!("\n{}\n\n", "del a\n".repeat(100_001)), "limit of 100000 lines"),
     ] {
         let (code, error) = txn(script);

@@ -20,7 +20,7 @@ use super::{Entry, FORMAT, keys, preamble};
 use crate::commands::guarded::is_kubernetes_object;
 use crate::progress::Progress;
 use crate::small_json::Budget;
-use crate::{escape, go};
+use crate::{escape, go, terminal};
 
 const FOREIGN: &str = "expected the first line of an export, or the output of \"get -w json\"";
 /// The longest TTL that a server grants, in seconds.
@@ -158,11 +158,20 @@ pub(super) fn read(source: impl Read, selection: &Selection<'_>, progress: &Prog
 
 /// Returns the message of `error` with its line first. serde_json puts the position last.
 fn with_line(error: &serde_json::Error) -> String {
-    let (text, line, column) = (error.to_string(), error.line(), error.column());
+    let (text, line, column) = (without_value(error.to_string()), error.line(), error.column());
     match text.strip_suffix(&format!(" at line {line} column {column}")) {
         Some(problem) if error.is_syntax() => format!("line {line}: {problem} in column {column}"),
         Some(problem) => format!("line {line}: {problem}"),
         None => text,
+    }
+}
+
+/// Removes the text that serde quotes in `invalid type: string "text", expected a map`, unless it may be shown.
+fn without_value(message: String) -> String {
+    let quoted = message.strip_prefix("invalid type: ").and_then(|rest| rest.rsplit_once(", expected "));
+    match quoted {
+        Some((_, expected)) if !terminal::may_show_values() => format!("invalid type, expected {expected}"),
+        _ => message,
     }
 }
 
