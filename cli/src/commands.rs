@@ -46,6 +46,7 @@ mod reclaim;
 mod reference;
 mod restore;
 mod role;
+mod seconds;
 mod setup;
 mod snapshot;
 mod snapshot_keys;
@@ -257,7 +258,10 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
     let flags = || own.iter().chain(program.global_flags()).chain([&global::HELP_FLAG]);
     let mut args = Args::parse(flags(), &rest).map_err(|error| {
         let message = error.to_string();
-        Failed { failure: program.misuse(&message, &found), advice: advice::of_flag(flags(), &message) }
+        let advice = advice::of_flag(flags(), &message);
+        let is_put = matches!(found, Found::Command(command) if command.name == "put");
+        let shown = put::hide_value(&error).filter(|_| is_put).unwrap_or(&message);
+        Failed { failure: program.misuse(shown, &found), advice }
     })?;
     if let (Found::Group(group), Some(typed), false) = (&found, args.positional().first(), args.bool("help")) {
         stray_word::check(&program, group, typed)?;

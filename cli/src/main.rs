@@ -14,10 +14,10 @@ fn main() -> ExitCode {
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default().to_string_lossy().into_owned();
     let name = program.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("quoratectl").to_owned();
-    if name == guard::NAME {
+    if guard::NAMES.contains(&name.as_str()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         // The guard prints nothing, because `lock` reports its failure.
-        let result = runtime.and_then(|runtime| runtime.block_on(guard::run(&Vec::from_iter(args))));
+        let result = runtime.and_then(|runtime| runtime.block_on(guard::run(&name, &Vec::from_iter(args))));
         return if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     let args = args.map(OsStringExt::into_vec).collect();

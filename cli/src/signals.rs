@@ -1,31 +1,31 @@
-//! Handles SIGINT and SIGTERM for commands that must clean up before they exit.
+//! Handles signals for commands that must clean up before they exit, or that run another program.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use procfs_core::FromRead as _;
 use procfs_core::process::Status;
-use quorate_system::process::is_in_foreground;
 use quorate_system::signals::Signals;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use rustix::process::{Pid, getpid};
+use signal_hook::consts::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH};
 use signal_hook::flag::register_usize;
-use signal_hook::iterator::SignalsInfo;
-use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use signal_hook::low_level::emulate_default_handler;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::failure::{Failure, Result};
 
-static IS_HANDLED: AtomicBool = AtomicBool::new(false);
-static IS_HANGUP_HANDLED: AtomicBool = AtomicBool::new(false);
+/// The signals that the command handles, with one bit for each number.
+static HANDLED: AtomicU64 = AtomicU64::new(0);
 
 /// Whether the command has installed one of this module's handlers for `signal`.
 pub(crate) fn is_handled_by_command(signal: i32) -> bool {
-    match signal {
-        SIGINT | SIGTERM => IS_HANDLED.load(Ordering::Relaxed),
-        SIGHUP => IS_HANGUP_HANDLED.load(Ordering::Relaxed),
-        _ => false,
+    HANDLED.load(Ordering::Relaxed) & (1 << signal) != 0
+}
+
+fn note_handled(signals: impl IntoIterator<Item = i32>) {
+    for signal in signals {
+        HANDLED.fetch_or(1 << signal, Ordering::Relaxed);
     }
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn is_handled_by_command(signal: i32) -> bool {
 /// The signal handlers cannot be installed.
 pub fn interrupted() -> Result<impl Future<Output = SignalKind>> {
     let mut signals = Signals::new().map_err(|error| Failure::error(error.to_string()))?;
-    IS_HANDLED.store(true, Ordering::Relaxed);
+    note_handled([SIGINT, SIGTERM]);
     Ok(async move { signals.next().await })
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn ended() -> Result<impl Future<Output = SignalKind>> {
     let is_handled = may_handle_hangup();
     let hangups = is_handled.then(|| signal(SignalKind::hangup())).transpose();
     let (hangups, interrupted) = (hangups.map_err(|error| Failure::error(error.to_string()))?, interrupted()?);
-    IS_HANGUP_HANDLED.store(is_handled, Ordering::Relaxed);
+    note_handled(is_handled.then_some(SIGHUP));
     Ok(async move {
         tokio::select! {
             signal = interrupted => signal,
@@ -55,37 +55,29 @@ pub(crate) fn ended() -> Result<impl Future<Output = SignalKind>> {
 
 /// Whether the process is known not to ignore SIGHUP.
 fn may_handle_hangup() -> bool {
-    Status::from_file("/proc/self/status").is_ok_and(|status| status.sigign & (1 << (SIGHUP - 1)) == 0)
+    is_ignored(getpid(), SIGHUP) == Some(false)
 }
 
-/// A signal that this process has received.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Received {
-    pub(crate) number: i32,
-    /// Whether it is the terminal's Ctrl-C, which all processes of the group receive.
-    pub(crate) is_typed: bool,
+/// Returns whether the process `pid` ignores `signal`, if the system reports that.
+pub(crate) fn is_ignored(pid: Pid, signal: i32) -> Option<bool> {
+    let name = if pid == getpid() { "self".to_owned() } else { pid.as_raw_pid().to_string() };
+    let status = Status::from_file(format!("/proc/{name}/status")).ok()?;
+    Some(status.sigign & (1 << (signal - 1)) != 0)
 }
 
-/// Installs handlers for the signals of [`ended`], and returns a receiver of each one that arrives.
-pub(crate) fn each() -> Result<mpsc::Receiver<Received>> {
-    /// Linux's `si_code` for a signal that no process has sent.
-    const SI_KERNEL: i32 = 0x80;
+/// Installs handlers for the signals that terminals and service managers send, and returns a receiver of their numbers.
+///
+/// An ignored signal stays ignored, because a child must inherit that. The exceptions are SIGINT and SIGTERM, with which a
+/// script stops its background commands.
+pub(crate) fn each() -> std::io::Result<mpsc::Receiver<i32>> {
     let has_hangup = may_handle_hangup();
-    let numbers = [SIGINT, SIGTERM].into_iter().chain(has_hangup.then_some(SIGHUP));
-    let mut signals = SignalsInfo::<WithRawSiginfo>::new(numbers).map_err(|error| Failure::error(error.to_string()))?;
-    IS_HANDLED.store(true, Ordering::Relaxed);
-    IS_HANGUP_HANDLED.store(has_hangup, Ordering::Relaxed);
+    let others = [SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGWINCH];
+    let others = others.into_iter().filter(|signal| is_ignored(getpid(), *signal) != Some(true));
+    let numbers = Vec::from_iter([SIGINT, SIGTERM].into_iter().chain(has_hangup.then_some(SIGHUP)).chain(others));
+    let mut signals = signal_hook::iterator::Signals::new(&numbers)?;
+    note_handled(numbers);
     let (sender, receiver) = mpsc::channel(1);
-    std::thread::spawn(move || {
-        signals.forever().try_for_each(|info| {
-            let is_typed = info.si_signo == SIGINT
-                && match cfg!(target_os = "linux") {
-                    true => info.si_code == SI_KERNEL,
-                    false => is_in_foreground(),
-                };
-            sender.blocking_send(Received { number: info.si_signo, is_typed })
-        })
-    });
+    std::thread::spawn(move || signals.forever().try_for_each(|signal| sender.blocking_send(signal)));
     Ok(receiver)
 }
 
@@ -104,7 +96,7 @@ impl Noted {
             let value = usize::try_from(signal).expect("signals have positive numbers");
             register_usize(signal, Arc::clone(&number), value).map_err(|error| Failure::error(error.to_string()))?;
         }
-        IS_HANDLED.store(true, Ordering::Relaxed);
+        note_handled([SIGINT, SIGTERM]);
         Ok(Noted(number))
     }
 

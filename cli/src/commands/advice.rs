@@ -133,15 +133,12 @@ fn flag_meant<'a>(flags: impl Iterator<Item = &'a Flag>, error: &str) -> Option<
         return similar_flag(flags, rest.split_once(" in -")?.1.split('=').next()?);
     }
     let value = error.strip_prefix("invalid argument \"")?.split('"').next()?;
-    if error.contains("missing unit in duration") {
-        return Some(format!("Add a unit, for example {value}s."));
-    }
-    error.contains("\"--ttl\"").then(|| format!("The TTL must be a number of seconds{}.", in_seconds(value)))
+    error.contains("missing unit in duration").then(|| format!("Add a unit, for example {value}s."))
 }
 
 /// Returns `: 60` for `60s` or `1m`, and an empty string if `text` is not a duration.
 fn in_seconds(text: &str) -> String {
-    crate::go::parse_duration(text).map_or_else(|_| String::new(), |time| format!(": {}", time.as_secs()))
+    crate::go::parse_days(text).map_or_else(|_| String::new(), |time| format!(": {}", time.as_secs()))
 }
 
 /// Lists the output formats of `command`.
@@ -373,8 +370,6 @@ mod tests {
         assert_eq!(global("--debgu get a").unwrap(), "Did you mean --debug?");
         assert_eq!(global("--endpont a get b").unwrap(), "Did you mean --endpoints?");
         assert_eq!(global("--debug gte a --prefix"), None);
-        let ttl = "invalid argument \"1m\" for \"--ttl\" flag: strconv.ParseInt: parsing \"1m\": invalid syntax";
-        assert_eq!(meant(ttl).unwrap(), "The TTL must be a number of seconds: 60.");
         let unit = "invalid argument \"5\" for \"--every\" flag: time: missing unit in duration \"5\"";
         assert_eq!(meant(unit).unwrap(), "Add a unit, for example 5s.");
     }

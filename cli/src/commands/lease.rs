@@ -1,13 +1,16 @@
 //! `lease grant`, `revoke`, `timetolive`, `list` and `keep-alive`.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use quorate_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
-use quorate_client::renew_when_due;
-use quorate_member::client::Lease;
+use tokio::time::{MissedTickBehavior, interval};
 
 use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::print::{Format, KeepAlive, LeaseRevoked, TimeToLive, write_stdout};
+use crate::session::{Loss, Session};
 use crate::{go, id};
 
 pub(super) const TIME_TO_LIVE_FLAGS: &[Flag] = &[Flag::bool("keys", "show the keys attached to the lease")];
@@ -36,7 +39,10 @@ pub(super) async fn time_to_live(context: &Context) -> Result<()> {
     let keys = context.args.bool("keys");
     let response = context.client()?.lease_time_to_live(LeaseTimeToLiveRequest { id, keys }).await;
     let response = response.map_err(|s| Failure::bad_connection(status_text(&s)))?;
-    context.printer.show(&TimeToLive { keys, response })
+    let has_ended = response.ttl < 0 && response.granted_ttl == 0;
+    context.printer.show(&TimeToLive { keys, response })?;
+    // The output already says that the lease has ended.
+    if has_ended && context.program.tool != Tool::Etcdctl { Err(Failure::silent(1)) } else { Ok(()) }
 }
 
 /// `lease list`.
@@ -46,30 +52,46 @@ pub(super) async fn list(context: &Context) -> Result<()> {
     context.printer.show(&response)
 }
 
-/// `lease keep-alive`. Renews the lease every third of its TTL. Fails when the lease is gone, or when no renewal has
-/// succeeded for a full TTL plus the command timeout.
+/// `lease keep-alive`.
 pub(super) async fn keep_alive(context: &Context) -> Result<()> {
     let id = lease_id(context.only_argument("lease keep-alive command needs lease ID as argument")?)?;
-    let (client, once) = (context.client()?, context.args.bool("once"));
-    let (sent, overtime) = (quorate_client::now(), client.config().command_timeout.unwrap_or_default());
+    let client = Arc::new(context.client()?);
+    let sent = quorate_client::now();
     let first = client.keep_alive_once(id).await.map_err(|s| Failure::bad_connection(status_text(&s)))?;
-    let (mut lease, mut renewed) = (Lease::new(sent, first.ttl), Some(first).filter(|first| first.ttl > 0));
-    while let Some(response) = renewed {
-        context.printer.show(&KeepAlive(response))?;
-        if once {
-            return Ok(());
-        }
-        renewed = renew_when_due(&mut lease, overtime, || client.keep_alive_once(id)).await;
-    }
-    if once {
-        return Err(Failure::bad_connection("etcdserver: requested lease not found"));
-    }
+    let loss = match (first.ttl > 0, context.args.bool("once")) {
+        (true, true) => return context.printer.show(&KeepAlive(first)),
+        (false, true) => return Err(Failure::bad_connection("etcdserver: requested lease not found")),
+        (true, false) => show_renewals(context, &Session::resume(client, sent, first)).await?,
+        (false, false) => Loss::Ended,
+    };
     if context.printer.format == Format::Simple {
         write_stdout(format!("lease {id:016x} expired or revoked.\n").as_bytes())?;
     }
     match context.program.tool {
         Tool::Etcdctl => Ok(()),
-        _ => Err(Failure::error(format!("lease {id:016x} has ended, or could not be renewed in time"))),
+        _ => Err(Failure::error(format!("this command no longer holds {id:016x}, because {loss}"))),
+    }
+}
+
+/// Prints one renewal in each third of the TTL, which is how often etcdctl renews. Returns once the lease is lost.
+async fn show_renewals(context: &Context, session: &Session) -> Result<Loss> {
+    let shown = async {
+        let mut renewals = session.renewals();
+        let mut thirds = interval(Duration::from_secs(session.ttl.unsigned_abs()) / 3);
+        thirds.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        thirds.reset();
+        while renewals.changed().await.is_ok() {
+            let response = renewals.borrow_and_update().response.clone();
+            context.printer.show(&KeepAlive(response))?;
+            thirds.tick().await;
+            renewals.mark_unchanged();
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        failed = shown => failed,
+        loss = session.lost(None) => Ok(loss),
     }
 }
 

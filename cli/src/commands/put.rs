@@ -5,17 +5,18 @@ use std::sync::Arc;
 use quorate_api::etcdserverpb::{PutRequest, PutResponse};
 
 use crate::client::Client;
-use crate::commands::Context;
 use crate::commands::condition::{Condition, IF_ABSENT, IF_REVISION, Unwritten};
 use crate::commands::definition::joined;
 use crate::commands::kv::{PUT_FLAGS, put_request};
+use crate::commands::{Context, seconds};
 use crate::failure::{Failure, Result};
-use crate::flags::{Args, Flag};
+use crate::flags::{Args, Flag, ParseError};
 use crate::go;
 use crate::print::LeasedPut;
 use crate::script::{INPUT_MAX, read_value};
-use crate::session::Session;
+use crate::session::{Claim, Session};
 use crate::signals::interrupted;
+use crate::terminal::may_show_values;
 
 const TTL: Flag = Flag::string("ttl", "", "attach the key to a new lease that expires after this time, such as 30s");
 const KEEP_ALIVE: Flag =
@@ -31,7 +32,8 @@ Register a service, create a key only once, and change it only if nobody else ha
   quoratectl put config/owner me --if-absent
   quoratectl put config/limit 20 --if-revision 41
 The revision is the mod_revision in the output of \"get -w json\". A conditional write exits with 10
-if its condition fails, and with 12 if its outcome is unknown.
+if its condition fails, and with 12 if its outcome is unknown. With --keep-alive, the command exits
+with 1 as soon as it loses its key.
 ";
 
 /// `put`.
@@ -62,6 +64,7 @@ async fn put_with_lease(
 ) -> Result<()> {
     let interrupted = keeps_alive(&context.args).then(interrupted).transpose()?;
     let session = Session::open(Arc::clone(&client), ttl).await?;
+    let key = request.key.clone();
     let response = match write(&client, PutRequest { lease: session.lease, ..request }, condition).await {
         Ok(response) => response,
         Err(unwritten) => {
@@ -72,12 +75,15 @@ async fn put_with_lease(
             return Err(failure(context, unwritten, condition));
         }
     };
+    let revision = response.header.as_ref().map_or(0, |header| header.revision);
     context.printer.show(&LeasedPut { response, lease: session.lease, ttl: session.ttl })?;
     let Some(interrupted) = interrupted else { return Ok(()) };
+    let claim = Claim { key, lease: session.lease, revision };
     tokio::select! {
         biased;
-        () = session.lost() => {
-            Err(Failure::error(format!("lease {:016x} has ended, or could not be renewed in time", session.lease)))
+        // The lease is left to expire, because a slow revocation would delay the news of the loss.
+        loss = session.lost(Some(&claim)) => {
+            Err(Failure::error(format!("this command no longer holds {}, because {loss}", go::quote(&claim.key))))
         }
         _ = interrupted => session.close().await,
     }
@@ -102,11 +108,21 @@ fn failure(context: &Context, unwritten: Unwritten, condition: Option<Condition>
     }
 }
 
+/// Returns a message in place of `error`, if that would quote a value that was taken for a flag.
+pub(super) fn hide_value(error: &ParseError) -> Option<&'static str> {
+    let may_be_value = matches!(
+        error,
+        ParseError::Syntax(_) | ParseError::Unknown(_) | ParseError::UnknownShorthand(..) | ParseError::NotUtf8(_)
+    );
+    (may_be_value && !may_show_values())
+        .then_some("unknown flag. If a key or value starts with -, write put -- KEY VALUE")
+}
+
 fn keeps_alive(args: &Args) -> bool {
     args.is_given(KEEP_ALIVE.name) && args.bool(KEEP_ALIVE.name)
 }
 
-/// Returns the value of `--ttl`. A plain number is in seconds, as for `lease grant` and `lock`.
+/// Returns the value of `--ttl`.
 fn ttl_seconds(args: &Args) -> Result<Option<i64>> {
     if !args.is_given(TTL.name) {
         return if keeps_alive(args) { Err(Failure::bad_args("--keep-alive needs --ttl")) } else { Ok(None) };
@@ -114,10 +130,5 @@ fn ttl_seconds(args: &Args) -> Result<Option<i64>> {
     if args.is_given("lease") || args.bool("ignore-lease") {
         return Err(Failure::bad_args("--ttl grants a new lease, so it excludes --lease and --ignore-lease"));
     }
-    let text = args.string(TTL.name);
-    let duration = go::parse_duration(text).ok().filter(|duration| duration.subsec_nanos() == 0);
-    match text.parse().ok().or_else(|| duration?.as_secs().try_into().ok()) {
-        Some(seconds @ 1..) => Ok(Some(seconds)),
-        _ => Err(Failure::bad_args(format!("--ttl needs whole seconds above 0, such as 30s or 5m, but is {text:?}"))),
-    }
+    seconds::ttl(args, TTL.name).map(Some)
 }

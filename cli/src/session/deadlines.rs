@@ -1,4 +1,4 @@
-//! When the holder of a lease must stop relying on it.
+//! The deadlines of a lease, on a clock that `lock` shares with its guard.
 
 use std::time::Duration;
 
@@ -14,8 +14,6 @@ const CLOCK: ClockId = ClockId::Monotonic;
 
 /// The longest sleep between two readings of the clock. Tokio's timers do not count a suspension.
 const SLEEP_MAX: Duration = Duration::from_millis(250);
-/// The least time that is left for killing a program before its lease can expire.
-const KILL_MARGIN_MIN: Duration = Duration::from_millis(200);
 
 /// Two times on the clock of [`now`], with `terminate <= kill`. Both precede the earliest expiry of the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -27,14 +25,15 @@ pub(crate) struct Deadlines {
 }
 
 impl Deadlines {
-    /// Returns the deadlines at 80% and 95% of the TTL. A renewal is due at a third, so at the default TTL of 10 s it may
-    /// take 4.6 s, which covers a leader election.
-    pub(super) fn of(lease: &Lease, ttl_seconds: i64) -> Self {
-        let ttl = Duration::from_secs(ttl_seconds.try_into().unwrap_or(0));
+    /// Converts the deadlines of `lease` to the clock of [`now`].
+    pub(super) fn of(lease: &Lease) -> Self {
         // In this order, a pause between the two readings makes the deadlines earlier, and never later.
-        let expires = now() + lease.expires().since(quorate_client::now());
-        let kill = expires.saturating_sub(KILL_MARGIN_MIN.max(ttl / 20));
-        Self { terminate: kill.min(expires.saturating_sub(ttl / 5)), kill }
+        let shared_now = now();
+        let own_now = quorate_client::now();
+        Self {
+            terminate: shared_now + lease.stop_at().since(own_now),
+            kill: shared_now + lease.lost_at().since(own_now),
+        }
     }
 
     /// Returns deadlines that terminate a program at once, and kill it after `grace` at the latest.
@@ -61,12 +60,8 @@ mod tests {
 
     #[test]
     fn a_program_is_killed_before_its_lease_can_expire() {
-        for (ttl, margins_ms) in [(1, (200, 200)), (2, (400, 200)), (10, (2000, 500))] {
-            let lease = Lease::new(quorate_client::now(), ttl);
-            let Deadlines { terminate, kill } = Deadlines::of(&lease, ttl);
-            let expires = now() + Duration::from_secs(ttl.unsigned_abs());
-            assert!(kill + Duration::from_millis(margins_ms.1) <= expires);
-            assert_eq!(kill - terminate, Duration::from_millis(margins_ms.0 - margins_ms.1));
-        }
+        let Deadlines { terminate, kill } = Deadlines::of(&Lease::new(quorate_client::now(), 100));
+        assert!(kill <= now() + Duration::from_secs(95));
+        assert_eq!(kill - terminate, Duration::from_secs(15));
     }
 }

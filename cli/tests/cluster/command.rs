@@ -15,16 +15,20 @@ use quorate_launcher::programs;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, tcgetattr};
-use signal_hook::consts::SIGINT;
+use signal_hook::consts::{SIGHUP, SIGINT};
 use signal_hook::flag::register_conditional_default;
 
 /// How long a test waits for a process to exit or to write a file.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn quoratectl(endpoint: &str, words: &[&str]) -> Command {
-    // A script's background job ignores SIGINT, and its children inherit that. They do not inherit a handler.
+    // A script's background job ignores SIGINT, and `nohup` ignores SIGHUP. Children inherit that, but not a handler.
     static HANDLER: Once = Once::new();
-    HANDLER.call_once(|| _ = register_conditional_default(SIGINT, Arc::new(AtomicBool::new(true))).unwrap());
+    HANDLER.call_once(|| {
+        for signal in [SIGHUP, SIGINT] {
+            register_conditional_default(signal, Arc::new(AtomicBool::new(true))).unwrap();
+        }
+    });
     let mut command = programs::command(env!("CARGO_BIN_EXE_quoratectl"));
     command.arg(format!("--endpoints={endpoint}")).args(words).env("TERM", "xterm").stdin(Stdio::null());
     command
@@ -68,13 +72,21 @@ impl Going {
 
     /// Writes its stderr to `errors`.
     pub(crate) fn with_errors(endpoint: &str, words: &[&str], errors: Stdio) -> Going {
-        let mut child = quoratectl(endpoint, words).stdout(Stdio::piped()).stderr(errors).spawn().unwrap();
+        Self::of(quoratectl(endpoint, words).stderr(errors))
+    }
+
+    pub(crate) fn of(command: &mut Command) -> Going {
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         Going { child, lines }
     }
 
+    pub(crate) fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        kill_process(self.pid(), signal).unwrap();
     }
 
     /// Sends `signal` and waits for the end: its exit code, or the signal's number below zero.

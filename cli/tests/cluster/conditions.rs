@@ -26,12 +26,12 @@ fn json(text: &str) -> Value {
 
 fn a_failed_condition_reports_the_key(shell: Shell) {
     assert_eq!(shell.ok("put k one --if-absent"), "OK\n");
-    shell.fails("put k two --if-absent", 10, r#""k" was last modified at revision 2, and holds "one""#);
+    shell.fails("put k two --if-absent", 10, r#""k" was last modified at revision 2"#);
     assert_eq!(shell.ok("put k two --if-revision 2 --prev-kv"), "OK\nk\none\n");
     for line in ["put k three --if-revision 2", "put k three --if-revision 0", "del k --if-revision 2"] {
-        shell.fails(line, 10, r#"revision 3, and holds "two""#);
+        shell.fails(line, 10, "modified at revision 3");
     }
-    let (code, found, _) = shell.run("put k three --if-revision 2 -w json");
+    let (code, found, _) = shell.run("put k three --if-revision 2 -w json --prev-kv");
     assert_eq!((code, found), (Some(10), shell.ok("get k -w json")));
     assert_eq!(shell.ok("del k --if-revision 3"), "1\n");
     shell.fails("put k three --if-revision 3", 10, r#""k" does not exist"#);
@@ -44,9 +44,10 @@ fn a_put_grants_its_lease(shell: Shell) {
     let lease = reply["lease"].as_str().unwrap();
     let state = shell.ok(&format!("lease timetolive {lease} --keys"));
     assert!(state.contains("TTL(600s)") && state.ends_with("keys([k])\n"), "{state}");
-    shell.fails("put k w --ttl 600 --if-absent", 10, "holds \"v\"");
+    shell.fails("put k w --ttl 600 --if-absent", 10, "was last modified");
     assert_eq!(shell.ok("lease list"), format!("found 1 leases\n{lease}\n"));
     assert!(shell.ok("put other v --ttl 90").ends_with(" granted with TTL(90s)\nOK\n"));
+    assert!(shell.ok("put other v --ttl 1d").contains("TTL(86400s)"));
 }
 
 fn a_registration_lasts_as_long_as_its_command(shell: Shell) {
@@ -63,6 +64,17 @@ fn a_registration_lasts_as_long_as_its_command(shell: Shell) {
     let (mut put, lease) = register();
     shell.ok(&format!("lease revoke {lease}"));
     assert_eq!(put.wait(), 1);
+
+    for loss in ["del k", "put k other", "put k other --ttl 60"] {
+        let mut put = Going::start(shell.0, &["put", "k", "v", "--ttl=600", "--keep-alive"]);
+        put.lines.next().unwrap().unwrap();
+        shell.ok(loss);
+        assert_eq!(put.wait(), 1, "{loss}");
+    }
+    let (mut put, _) = register();
+    shell.ok("put k edited --ignore-lease");
+    std::thread::sleep(std::time::Duration::from_millis(200));
+    assert_eq!(put.end(Signal::TERM), 0);
 }
 
 fn a_wait_that_runs_out_names_the_holder(shell: Shell) {
@@ -70,13 +82,13 @@ fn a_wait_that_runs_out_names_the_holder(shell: Shell) {
     let script = "echo $ETCD_LOCK_KEY; exec sleep 120";
     let mut holder = Going::start(shell.0, &["lock", "l", "--ttl=60", "--", "sh", "-c", script]);
     let key = holder.lines.next().unwrap().unwrap();
-    for wait in ["0s", "300ms"] {
+    for wait in ["0", "0s", "300ms"] {
         let (code, output, error) = shell.run(&format!("lock l --wait {wait} echo taken"));
         assert_eq!((code, &*output), (Some(11), ""), "{error}");
         assert!(error.contains("held by \"process ") && error.contains(&key), "{error}");
     }
     assert_eq!(shell.ok("get l/ --prefix --keys-only").trim(), key, "the waiters have left the queue");
-    let mut waiter = Going::start(shell.0, &["lock", "l", "--wait=60s", "echo", "next"]);
+    let mut waiter = Going::start(shell.0, &["lock", "l", "--wait=60", "--ttl=1m", "echo", "next"]);
     holder.end(Signal::TERM);
     assert_eq!((waiter.lines.next().unwrap().unwrap(), waiter.wait()), ("next".to_owned(), 0));
 }
@@ -86,7 +98,8 @@ fn ids_in_json_are_accepted(shell: Shell) {
     shell.ok(&format!("put k v --lease dec:{lease}; lease keep-alive --once dec:{lease}"));
     assert_eq!(json(&shell.ok("get k -w json"))["kvs"][0]["lease"], lease);
     shell.fails("lease revoke 7587862072907331845", 128, "write dec:7587862072907331845");
-    assert_eq!(shell.ok("lease timetolive ffffffffffffffff"), "lease ffffffffffffffff already expired\n");
+    let (code, output, _) = shell.run("lease timetolive ffffffffffffffff");
+    assert_eq!((code, &*output), (Some(1), "lease ffffffffffffffff already expired\n"));
     let member = json(&shell.ok("member list -w json"))["members"][0]["ID"].as_u64().unwrap();
     assert!(shell.ok(&format!("move-leader dec:{member}")).contains(&format!("{member:x}")));
 }
@@ -134,6 +147,7 @@ fn contradictory_flags_are_refused_before_any_call() {
         ("put k v --if-revision 0x10", "in decimal"),
         ("put k v --ttl 1500ms", "whole seconds"),
         ("put k v --ttl 0", "above 0"),
+        ("lock l --wait soon", "needs seconds"),
         ("put k v --ttl 5s --lease 1", "excludes --lease"),
         ("put k v --keep-alive", "needs --ttl"),
         ("del k --prefix --if-revision 3", "single key"),

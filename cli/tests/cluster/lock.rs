@@ -1,5 +1,7 @@
 //! Tests the `lock` command.
 
+mod signals;
+
 use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -54,6 +56,53 @@ async fn a_holder_that_is_cut_off_stops_its_program() {
     holder.fails_with("the lock is lost, because its lease was not renewed in time, so sh was stopped");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn every_kind_of_holder_that_is_cut_off_ends_within_its_ttl() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = Server::start(folder.path()).await;
+    let granted = run(&server.endpoint, &["lease", "grant", "3"]).1;
+    let keep_alive = format!("lease keep-alive {}", granted.split(' ').nth(1).unwrap());
+    let mut holders = [keep_alive.as_str(), "lock l --ttl=3", "put k v --ttl=3 --keep-alive"]
+        .map(|line| Going::start(&server.endpoint, &Vec::from_iter(line.split(' ').chain(["--command-timeout=60s"]))));
+    for holder in &mut holders {
+        holder.lines.next().unwrap().unwrap();
+    }
+    server.stop().await;
+    let cut_off = Instant::now();
+    assert_eq!(holders.each_mut().map(Going::wait), [1; 3]);
+    // The margin is for a busy machine, and is far below the command timeout.
+    assert!(cut_off.elapsed() < Duration::from_secs(3 + 5), "{:?}", cut_off.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_that_ends_during_an_outage_succeeds() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = Server::start(folder.path()).await;
+    let program = "trap 'exit 0' USR1; echo locked; while sleep 0.05; do :; done";
+    let words = ["lock", "l", "--ttl=60", "--command-timeout=1s", "--", "sh", "-c", program];
+    let mut lock = Going::start(&server.endpoint, &words);
+    lock.lines.next().unwrap().unwrap();
+    server.stop().await;
+    lock.signal(Signal::USR1);
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    server.resume().await;
+    assert_eq!((lock.wait(), run(&server.endpoint, &["get", "l/", "--prefix"]).1), (0, String::new()));
+}
+
+#[test]
+fn a_user_who_may_only_write_keeps_a_registration() {
+    let scenario = |shell: Shell| {
+        shell.ok("user add root:pw; user add w:pw; role add w; role grant-permission w write k; user grant-role w w");
+        shell.ok("auth enable");
+        let errors = tempfile::NamedTempFile::new().unwrap();
+        let words = ["put", "k", "v", "--ttl=600", "--keep-alive", "--user=w:pw"];
+        let mut put = Going::with_errors(shell.0, &words, File::create(&errors).unwrap().into());
+        wait_for(errors.path(), "will not notice its deletion");
+        assert_eq!(put.end(Signal::TERM), 0);
+    };
+    on_quorate(scenario, &[]);
+}
+
 #[test]
 fn the_program_of_a_paused_holder_ends_before_the_next_holder_starts() {
     let scenario = |shell: Shell| {
@@ -75,7 +124,7 @@ fn a_revoked_lease_or_a_deleted_key_ends_every_kind_of_holder() {
         for removal in removals {
             let holder = Holder::start(shell.0, "600");
             shell.ok(&removal(&holder.key));
-            holder.fails_with("its key was deleted");
+            holder.fails_with("the lock is lost");
             for words in [["lock", "l", "--ttl=600"], ["elect", "l", "me"]] {
                 let mut holder = Going::start(shell.0, &words);
                 shell.ok(&removal(&holder.lines.next().unwrap().unwrap()));

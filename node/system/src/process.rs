@@ -18,7 +18,7 @@ mod table;
 
 pub use self::blocked_signals::BlockedSignals;
 pub use self::connections::{Connection, connections};
-pub use self::group::{is_in_foreground, own_group};
+pub use self::group::{group_of, is_in_foreground, own_group};
 pub use self::parent::signal_on_parent_exit;
 pub use self::reaper::Reaper;
 pub use self::table::{ProcessInfo, ancestors, descendants};

@@ -5,14 +5,13 @@ use std::mem::MaybeUninit;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use quorate_system::process::Reaper;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tokio::task::block_in_place;
 
-use super::{Link, NAME, Order, Outcome};
+use super::{Link, NAME, Order, Outcome, executable};
 
 /// A running guard. Dropping it makes the guard stop its program.
 pub(crate) struct Guard {
@@ -57,12 +56,6 @@ impl Guard {
             })
         })
     }
-}
-
-/// Returns the path of this binary. Linux's link still works after an upgrade has replaced the file.
-fn executable() -> io::Result<PathBuf> {
-    let link = PathBuf::from("/proc/self/exe");
-    if link.exists() { Ok(link) } else { std::env::current_exe() }
 }
 
 fn send_stdin(socket: &UnixStream, stdin: BorrowedFd<'_>) -> io::Result<()> {

@@ -79,7 +79,7 @@ fn a_member_without_an_endpoint_fails_the_commands_for_the_whole_cluster() {
 #[test]
 fn the_name_etcdctl_keeps_etcds_arguments_and_exit_codes() {
     let scenario = |shell: Shell| {
-        for line in ["put k a b", "user remove eve", "lease keep-alive 1", "del  --prefix"] {
+        for line in ["put k a b", "user remove eve", "lease keep-alive 1", "lease timetolive 1", "del  --prefix"] {
             let output = quoratectl(shell.0, &Vec::from_iter(line.split(' '))).arg0("etcdctl").output().unwrap();
             assert!(output.status.success(), "{line}: {output:?}");
         }

@@ -1,4 +1,4 @@
-//! The process group of this process.
+//! Process groups.
 
 use std::fs::File;
 
@@ -10,6 +10,12 @@ use rustix::process::Pid;
 pub fn own_group() -> Option<Pid> {
     // rustix assumes that the ID is never 0.
     Pid::from_raw(nix::unistd::getpgrp().as_raw())
+}
+
+/// Returns the group of the process `pid`, unless that process has ended or its group is outside this PID namespace.
+#[must_use]
+pub fn group_of(pid: Pid) -> Option<Pid> {
+    Pid::from_raw(nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid()))).ok()?.as_raw())
 }
 
 /// Returns whether the group of this process is in the foreground of a terminal.
