@@ -7,7 +7,7 @@ use quorate_api::etcdserverpb::PutRequest;
 use quorate_api::mvccpb::KeyValue;
 use quorate_values::{is_binary_object, is_control};
 
-use self::draft::{Draft, Editor};
+use self::draft::{Draft, Editor, Ended};
 use crate::commands::Context;
 use crate::commands::condition::{Condition, Unwritten};
 use crate::failure::{Failure, Result};
@@ -15,10 +15,13 @@ use crate::script::INPUT_MAX;
 use crate::{session, shell};
 
 pub(super) const NOTES: &str = "\
-The editor is $VISUAL, $EDITOR or vi. The key keeps its lease and its line endings. If the value has
-bytes that an editor could damage, they appear as \\xNN, and a backslash as \\\\. If somebody else changes
-the key meanwhile, the command exits with 10, and names a file with your version.
+The editor is $VISUAL, $EDITOR or vi. Saving an empty text cancels the edit. The key keeps its lease
+and its line endings. If the value has bytes that an editor could damage, they appear as \\xNN, and a
+backslash as \\\\. If somebody else changes the key meanwhile, the command exits with 10, and names a
+file with your version.
 ";
+
+const MAKE_IT_WAIT: &str = "Name an editor that waits, such as VISUAL=\"code --wait\".";
 
 /// `edit`.
 pub(super) async fn edit(context: &Context) -> Result<()> {
@@ -37,14 +40,36 @@ pub(super) async fn edit(context: &Context) -> Result<()> {
 
     let draft = Draft::create(&key, &old.value)?;
     let limit = INPUT_MAX.max(client.config().max_request_bytes.saturating_mul(4));
-    let edited = tokio::task::block_in_place(|| editor.run(&draft));
+    let edited = editor.run(&draft).await;
+    let is_cancelled = |value: &[u8]| value == old.value || value.trim_ascii().is_empty();
     let value = match (edited, draft.value(limit)) {
-        (Ok(()), Ok(value)) if value == old.value => {
+        (Ok(Ended::Interrupted), _) => {
+            let path = draft.keep();
+            return Err(Failure::interrupted(format!(
+                "nothing was written, because a signal has ended the edit. Your text is in {}.",
+                path.display()
+            )));
+        }
+        (Ok(Ended::Forked), Ok(value)) if is_cancelled(&value) => {
+            let path = draft.keep();
+            return Err(Failure::error(format!(
+                "nothing was written, because the editor has gone into the background. {MAKE_IT_WAIT} Your text is in {}.",
+                path.display()
+            )));
+        }
+        (Ok(ended), Ok(value)) if value == old.value => {
             eprintln!("The value is unchanged, so nothing was written.");
+            if ended == Ended::AtOnce {
+                eprintln!("The editor may have returned before you could save. {MAKE_IT_WAIT}");
+            }
             return Ok(());
         }
-        (Ok(()), Ok(value)) => Bytes::from(value),
-        (Err(failure), Ok(value)) if value == old.value => return Err(failure),
+        (Ok(_), Ok(value)) if is_cancelled(&value) => {
+            eprintln!("The text is empty, so the edit is cancelled. To store an empty value, use put KEY \"\".");
+            return Ok(());
+        }
+        (Ok(_), Ok(value)) => Bytes::from(value),
+        (Err(failure), Ok(value)) if is_cancelled(&value) => return Err(failure),
         (Err(failure), _) | (_, Err(failure)) => {
             return Err(failure.and(&format!("Your text is in {}.", draft.keep().display())));
         }

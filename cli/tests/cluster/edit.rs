@@ -103,7 +103,7 @@ fn a_conflict_keeps_the_draft_and_shows_how_to_write_it() {
     let scenario = |shell: Shell| {
         put(shell, b"old\r\n\xff");
         let edited = edit(shell, &format!(r#"sed -i s/old/mine/ "$1"; ctl put {KEY} theirs"#));
-        assert!(edited.code == Some(10) && edited.error.contains("holds \"theirs\""), "{}", edited.error);
+        assert!(edited.code == Some(10) && edited.error.contains("was last modified"), "{}", edited.error);
         assert_eq!(value(shell), b"theirs");
         let kept = edited.directory.path().read_dir().unwrap().next().unwrap().unwrap();
         assert_eq!(kept.metadata().unwrap().permissions().mode() & 0o077, 0);
@@ -133,6 +133,39 @@ fn nothing_is_written_or_lost_if_the_editor_or_its_file_is_wrong() {
         assert_eq!(stored(shell)["version"], 1);
         put(shell, b"k8s\0\n\x02v1");
         assert!(edit(shell, "true").error.contains("kubectl edit"));
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn an_emptied_editor_cancels_the_edit() {
+    let scenario = |shell: Shell| {
+        put(shell, b"old");
+        for text in ["", r"\n", r" \r\n\n"] {
+            let edited = edit(shell, &format!(r#"printf '{text}' >"$1""#));
+            assert!(
+                edited.code == Some(0) && edited.error.contains("cancelled") && edited.is_clean(),
+                "{}",
+                edited.error
+            );
+        }
+        assert_eq!(stored(shell)["version"], 1);
+        shell.ok(&format!("put {KEY} "));
+        assert_eq!(value(shell), b"");
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn the_draft_of_an_editor_that_still_runs_is_kept_and_named() {
+    let scenario = |shell: Shell| {
+        put(shell, b"old");
+        for (editor, code) in [("sleep 2 >/dev/null 2>&1 & true", 1), ("kill -HUP $PPID; sleep 1", 5)] {
+            let edited = edit(shell, editor);
+            assert_eq!(edited.code, Some(code), "{}", edited.error);
+            let path = edited.error.split_once("Your text is in ").unwrap().1.trim_end_matches(['.', '\n']);
+            assert_eq!(std::fs::read_to_string(path).unwrap(), "old\n");
+        }
     };
     on_quorate(scenario, &[]);
 }

@@ -3,19 +3,37 @@
 use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal as _, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
-use std::process::Command;
-use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use quorate_system::process::{Reaper, descendants};
 use quorate_values::Notation;
-use signal_hook::consts::SIGINT;
+use signal_hook::consts::{SIGINT, SIGQUIT, SIGWINCH};
 use tempfile::TempDir;
+use tokio::process::Command;
 
 use crate::child::exit_text;
 use crate::failure::{Failure, Result};
+use crate::signals;
 
 /// The file's name has at most this many characters from the end of the key.
 const NAME_CHARS_MAX: usize = 64;
+/// An editor that returns sooner has probably not waited for its user.
+const EDIT_TIME_MIN: Duration = Duration::from_secs(3);
+
+/// How the wait for an editor has ended, unless the editor has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ended {
+    /// The user has closed the editor.
+    Closed,
+    /// The editor has returned at once. It may be a script, or may have passed the file to another process.
+    AtOnce,
+    /// The editor has returned at once, and has left a process behind.
+    Forked,
+    /// This process or the shell has received a signal such as SIGHUP. The editor may still be running.
+    Interrupted,
+}
 
 /// A shell command that takes the name of a file.
 pub(super) struct Editor(String);
@@ -33,13 +51,28 @@ impl Editor {
     }
 
     /// Opens `draft`, and waits until the editor exits.
-    pub(super) fn run(&self, draft: &Draft) -> Result<()> {
-        // The terminal sends Ctrl-C to this process and to the shell too, although it is meant for the editor.
-        signal_hook::flag::register(SIGINT, Arc::default()).map_err(|error| Failure::error(error.to_string()))?;
-        let script = format!("trap : INT; {} \"$1\"", self.0);
-        let status = Command::new("/bin/sh").args(["-c", &script, "sh"]).arg(&draft.path).status();
-        match status.map_err(|error| Failure::error(format!("cannot start the editor: {error}")))? {
-            status if status.success() => Ok(()),
+    pub(super) async fn run(&self, draft: &Draft) -> Result<Ended> {
+        let not_started = |error| Failure::error(format!("cannot start the editor: {error}"));
+        let mut signals = signals::each().map_err(not_started)?;
+        // The terminal sends these signals to this process and to the shell too, although they are meant for the editor.
+        let interrupted = async { while let Some(SIGINT | SIGQUIT | SIGWINCH) = signals.recv().await {} };
+        let script = format!("trap : INT QUIT; {} \"$1\"", self.0);
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", &script, "sh"]).arg(&draft.path);
+        // This keeps a forked editor among the descendants.
+        let _ = Reaper::track(command.as_std_mut());
+        let began = Instant::now();
+        let status = tokio::select! {
+            biased;
+            () = interrupted => return Ok(Ended::Interrupted),
+            status = command.status() => status.map_err(not_started)?,
+        };
+        match status {
+            // A hangup may end the shell before this process has noticed it.
+            status if status.signal().is_some() => Ok(Ended::Interrupted),
+            status if status.success() && began.elapsed() >= EDIT_TIME_MIN => Ok(Ended::Closed),
+            status if status.success() && descendants().is_ok_and(|found| !found.is_empty()) => Ok(Ended::Forked),
+            status if status.success() => Ok(Ended::AtOnce),
             status => Err(Failure::error(format!(
                 "nothing was written, because the editor {:?} has failed: {}",
                 self.0,
