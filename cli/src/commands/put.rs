@@ -110,10 +110,11 @@ fn failure(context: &Context, unwritten: Unwritten, condition: Option<Condition>
 
 /// Returns a message in place of `error`, if that would quote a value that was taken for a flag.
 pub(super) fn hide_value(error: &ParseError) -> Option<&'static str> {
-    let may_be_value = matches!(
-        error,
-        ParseError::Syntax(_) | ParseError::Unknown(_) | ParseError::UnknownShorthand(..) | ParseError::NotUtf8(_)
-    );
+    let may_be_value = match error {
+        ParseError::Syntax(_) | ParseError::Unknown(_) | ParseError::UnknownShorthand(..) => true,
+        ParseError::NotUtf8(word) => word.starts_with(b"-"),
+        _ => false,
+    };
     (may_be_value && !may_show_values())
         .then_some("unknown flag. If a key or value starts with -, write put -- KEY VALUE")
 }

@@ -31,13 +31,15 @@ fn lines_after(shell: Shell, name: &str, program: &[&str], sender: Sender, signa
     assert_eq!(lock.lines.next().unwrap().unwrap(), "ready");
     // The guard installs its handlers after it has started the program.
     std::thread::sleep(Duration::from_millis(300));
-    let mut family = descendants().unwrap();
-    family.retain(|pid| ancestors(*pid).contains(&lock.pid()));
     match sender {
         Sender::Kill => lock.signal(signal),
         Sender::Terminal => kill_process_group(lock.pid(), signal).unwrap(),
-        // A short-lived process may have ended.
-        Sender::Systemd => [lock.pid()].into_iter().chain(family).for_each(|pid| _ = kill_process(pid, signal)),
+        Sender::Systemd => {
+            let mut family = descendants().unwrap();
+            family.retain(|pid| ancestors(*pid).contains(&lock.pid()));
+            // A short-lived process may have ended.
+            [lock.pid()].into_iter().chain(family).for_each(|pid| _ = kill_process(pid, signal));
+        }
     }
     lock.wait();
     assert_eq!(shell.ok(&format!("get {name}/ --prefix")), "");
@@ -79,7 +81,7 @@ fn each_signal_arrives_once() {
 #[test]
 fn a_signal_to_lock_alone_lets_a_script_finish_its_step() {
     let scenario = |shell: Shell| {
-        let program = ["sh", "-c", "trap 'echo trapped' TERM; sh -c 'echo ready; sleep 2 && echo finished'"];
+        let program = ["sh", "-c", "trap 'echo trapped' TERM; sh -c 'echo ready; sleep 3 && echo finished'"];
         assert_eq!(lines_after(shell, "l", &program, Sender::Kill, Signal::TERM), ["finished", "trapped"]);
     };
     on_quorate(scenario, &[]);
