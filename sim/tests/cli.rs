@@ -72,6 +72,17 @@ fn a_schedule_that_is_invalid_or_missing_is_refused() {
     refused(&["--seed", "1", "--schedule", "/nowhere/at/all"], "reading /nowhere/at/all");
 }
 
+#[test]
+fn an_empty_schedule_is_refused() {
+    for text in ["", "\n", "\u{feff}# Kills the leader.\r\n"] {
+        let path = file("empty.schedule", text);
+        let name = path.to_str().expect("UTF-8");
+        refused(&["--seed", "1", "--schedule", name], "is empty");
+        refused(&["search", "--seeds", "0..1", "--schedule", name], "is empty");
+        fs::remove_file(path).expect("just written");
+    }
+}
+
 /// Runs the simulator with a terminal as its stdout, and returns what the terminal shows.
 fn on_terminal(arguments: &[&str]) -> String {
     let mut screen =

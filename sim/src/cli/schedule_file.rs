@@ -17,7 +17,12 @@ pub(super) struct ScheduleFile {
 impl ScheduleFile {
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let text = File::open(path).and_then(|file| text_file::read(file, schedule::FILE_BYTES_MAX));
-        Ok(Self { path: path.to_owned(), text: text.with_context(|| format!("reading {}", path.display()))? })
+        let text = text.with_context(|| format!("reading {}", path.display()))?;
+        // Such a run has no faults, so a truncated file would pass.
+        let is_blank = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
+        let is_empty = text.trim_start_matches('\u{feff}').split(['\r', '\n']).all(is_blank);
+        anyhow::ensure!(!is_empty, "{} is empty or has only comments, so it may be truncated", path.display());
+        Ok(Self { path: path.to_owned(), text })
     }
 
     /// Reads the file at `path`, or the files in that directory. It skips hidden files and Markdown pages there.
