@@ -21,7 +21,7 @@ async fn a_full_prefix_is_reported_and_stops_no_other() {
     let refusal = "code = ResourceExhausted desc = prefix quota exceeded: \"/r/a/\" uses 900 live bytes and this write needs 101, but \
                    the quota of 1000 bytes for each child of \"/r/\" allows new keys only up to 1000";
     shell.fails(&put("/r/a/2", 101), 1, refusal);
-    shell.fails(&put("/r/a/1", 1_101), 1, "allows writes only up to 2000");
+    shell.fails(&put("/r/a/1", 1_101), 1, "allows writes only up to 2000; raise the quota");
     // This put is also beyond the store's quota.
     shell.fails(&put("/r/c", 20_000), 1, "prefix quota exceeded");
     assert_eq!(shell.ok("alarm list"), "");
@@ -53,6 +53,19 @@ async fn a_full_prefix_is_reported_and_stops_no_other() {
     shell.fails("lock /r/lock true", 1, "prefix quota exceeded");
     // This quota has no room for the large put with which `reclaim` tests a member.
     shell.ok("quota set __quoratectl/ 300; reclaim --yes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_remedy_in_a_refusal_makes_room() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start_with(folder.path(), "unix", &[]).await;
+    let shell = Shell(&server.endpoint);
+    let (small, large) = (put("/a", 900), put("/a", 1_500));
+    shell.ok(&format!("quota set / 1kB; {small}; {small}"));
+    shell.fails(&small, 1, "discard the history of all keys with `quoratectl reclaim`");
+    shell.ok(&format!("reclaim --yes; {small}"));
+    shell.fails(&large, 1, "raise the quota with `quoratectl quota set`");
+    shell.ok(&format!("quota set / 2kB; {large}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

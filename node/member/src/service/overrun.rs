@@ -175,9 +175,21 @@ impl Demand<'_> {
         };
         let text = format!(
             "{REFUSAL}: {group} uses {used} and this write needs {needed}, but the quota of {limit_bytes} bytes for {keys} \
-             allows {allowed}"
+             allows {allowed}{}",
+            self.remedy()
         );
         Status::new(Code::ResourceExhausted, text)
+    }
+
+    /// Returns the end of a refusal because of the history, for which deleting keys makes no room.
+    fn remedy(&self) -> &'static str {
+        if self.exceeds_live_limit() {
+            ""
+        } else if self.size.live_bytes.saturating_add(self.growth.bytes) <= self.total_bytes_max() {
+            "; wait for a compaction, or discard the history of all keys with `quoratectl reclaim`"
+        } else {
+            "; raise the quota with `quoratectl quota set`"
+        }
     }
 }
 
