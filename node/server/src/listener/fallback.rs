@@ -45,13 +45,19 @@ pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response> {
 
 /// Returns a redirect that preserves the method. As in Go, GET and HEAD also get an HTML body.
 pub(crate) fn redirect_to(method: &Method, location: &str) -> Response {
-    let (status, headers) = (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]);
+    let (status, headers) = (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, escape_non_ascii(location))]);
     if ![Method::GET, Method::HEAD].contains(method) {
         return (status, headers).into_response();
     }
     let escaped = location.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&#34;");
     let body = format!("<a href=\"{escaped}\">Temporary Redirect</a>.\n\n");
     (status, headers, [(header::CONTENT_TYPE, "text/html; charset=utf-8")], body).into_response()
+}
+
+/// Percent-encodes the bytes that a header cannot contain. (Go: hexEscapeNonASCII)
+fn escape_non_ascii(text: &str) -> String {
+    let escape = |byte: u8| if byte.is_ascii() { char::from(byte).to_string() } else { format!("%{byte:02x}") };
+    text.bytes().map(escape).collect()
 }
 
 /// Removes empty, `.` and `..` segments from `path`, keeping a trailing slash.
@@ -89,6 +95,7 @@ mod tests {
             ("/a/../../health", "/health"),
             ("//evil.example/", "/evil.example/"),
             ("//", "/"),
+            ("//health?x=é", "/health?x=%c3%a9"),
         ] {
             assert_eq!(location(given).as_deref(), Some(expected), "{given}");
         }
