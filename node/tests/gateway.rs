@@ -311,7 +311,8 @@ fn every_port_refuses_other_sites_by_default() {
             ("Host: any.example", 200),
             ("Host: localhost\r\nOrigin: https://other.example", 403),
             ("Host: rebound.example\r\nOrigin: http://rebound.example", 421),
-            ("Host: rebound.example\r\nUser-Agent: Mozilla/5.0", 421),
+            // A browser's POST always has an origin.
+            ("Host: rebound.example\r\nUser-Agent: Mozilla/5.0", if request.starts_with("GET") { 421 } else { 200 }),
         ] {
             let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
             write!(&stream, "{request} HTTP/1.1\r\n{headers}\r\nContent-Length: 14\r\n\r\n{{\"key\":\"YQ==\"}}")
@@ -319,6 +320,33 @@ fn every_port_refuses_other_sites_by_default() {
             assert_eq!(head(&mut BufReader::new(stream)).0, expected, "{request} {headers}");
         }
     }
+}
+
+#[test]
+fn the_flags_that_refusals_name_admit_those_pages_and_change_nothing_else() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = started(&folder, &[]);
+    let port = node.client_port;
+    let get = |host: &str, origin: Option<&str>| {
+        let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        let origin = origin.map_or_else(String::new, |origin| format!("Origin: {origin}\r\n"));
+        write!(&stream, "GET /version HTTP/1.1\r\nHost: {host}\r\n{origin}Connection: close\r\n\r\n").unwrap();
+        let mut stream = BufReader::new(stream);
+        (head(&mut stream).0, std::io::read_to_string(stream).unwrap())
+    };
+    let pages = [("store.example", Some("http://store.example")), ("localhost", Some("https://tool.example:8443"))];
+    for (host, origin) in pages {
+        let (_, refusal) = get(host, origin);
+        let (_, flag) = refusal.split_once("start the member with ").expect(&refusal);
+        node.add_flags(&[&flag.trim_end_matches(['.', '\n']).replace('\'', "")]);
+    }
+    node.terminate();
+    node.start_and_wait();
+    for (host, origin) in pages.into_iter().chain([("127.0.0.1", None), ("any.example", None)]) {
+        assert_eq!(get(host, origin).0, 200, "{host} {origin:?}");
+    }
+    assert_eq!(get("other.example", Some("http://other.example")).0, 421);
+    assert_eq!(get("localhost", Some("https://other.example")).0, 403);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::uri::Authority;
-use axum::http::{self, HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header};
+use axum::http::{self, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, header};
 use axum::response::Response;
 use quorate_member::url::{Address, Url};
 use tower_service::Service as _;
@@ -77,6 +77,8 @@ enum Refusal {
     Host(String),
     #[error("A page from {0:?} may not call this server.")]
     Origin(String),
+    #[error("A page from another site may not embed this URL.")]
+    Embedded,
 }
 
 impl Guard {
@@ -142,6 +144,7 @@ impl Guard {
             return Ok(Some(HeaderValue::from_static("*")));
         }
         let (origin, text) = (headers.get(header::ORIGIN), text(headers, &header::ORIGIN));
+        let text = text.trim_end_matches('/');
         if self.access.origins.iter().any(|listed| listed.trim_end_matches('/').eq_ignore_ascii_case(text)) {
             return Ok(origin.cloned());
         }
@@ -150,7 +153,7 @@ impl Guard {
             return Err(Refusal::Host(host.to_owned()));
         }
         match origin {
-            None if is_embedded_by_other_site(headers) => Err(Refusal::Origin("another site".to_owned())),
+            None if is_embedded_by_other_site(headers) => Err(Refusal::Embedded),
             None => Ok(None),
             Some(_) if authority.as_ref().is_some_and(|it| is_same_origin(text, it, is_secure)) => Ok(None),
             Some(_) if members.iter().any(|it| loopback_by_name(it) == loopback_by_name(text)) => Ok(origin.cloned()),
@@ -160,28 +163,71 @@ impl Guard {
 
     /// Returns the status and the text of the response to a refused request.
     fn explain(&self, refusal: &Refusal) -> (StatusCode, String) {
-        let (status, advice) = match (refusal, self.client_urls.is_some()) {
-            (Refusal::Host(_), true) => (StatusCode::MISDIRECTED_REQUEST, " Use TLS, or add it to --host-whitelist."),
-            (Refusal::Host(_), false) => (StatusCode::MISDIRECTED_REQUEST, " Use localhost or an IP address."),
-            (Refusal::Origin(_), true) => (StatusCode::FORBIDDEN, " To allow it, add its origin to --cors."),
-            (Refusal::Origin(_), false) => (StatusCode::FORBIDDEN, ""),
-        };
-        (status, format!("{refusal}{advice}\n"))
+        let status =
+            if matches!(refusal, Refusal::Host(_)) { StatusCode::MISDIRECTED_REQUEST } else { StatusCode::FORBIDDEN };
+        let advice = self.advice(refusal).map(|advice| format!(" {advice}"));
+        (status, format!("{refusal}{}\n", advice.unwrap_or_default()))
+    }
+
+    /// Returns the change that admits a refused request, keeps all other clients working, and admits no other site.
+    fn advice(&self, refusal: &Refusal) -> Option<String> {
+        let (has_flags, BrowserAccess { origins, hosts }) = (self.client_urls.is_some(), &self.access);
+        match refusal {
+            Refusal::Host(host) if has_flags && is_plain_host(host) => Some(match hosts.iter().all(|it| it == "*") {
+                // Without the `*`, the list would apply to all HTTP clients, including probes.
+                true => format!("To allow it, start the member with --host-whitelist='{host},*'."),
+                false => format!("To allow it, add {host} to the list in --host-whitelist."),
+            }),
+            Refusal::Host(_) if self.audience != Audience::ListedHosts => {
+                Some("Use localhost or an IP address.".to_owned())
+            }
+            // Any site can give a page the origin `null`.
+            Refusal::Origin(origin) if has_flags && is_plain_origin(origin) => Some(match origins.is_empty() {
+                true => format!("To allow it, start the member with --cors='{origin}'."),
+                false => format!("To allow it, add {origin} to the list in --cors."),
+            }),
+            Refusal::Host(_) | Refusal::Origin(_) | Refusal::Embedded => None,
+        }
     }
 
     fn is_from_browser<B>(&self, request: &http::Request<B>) -> bool {
-        let headers = request.headers();
-        // A GET to a page's own origin over plain HTTP can lack all other signs. PowerShell has a browser's prefix too.
-        let has_browser_agent = headers.get(header::USER_AGENT).is_some_and(|agent| {
-            agent.as_bytes().starts_with(b"Mozilla/") && !agent.to_str().is_ok_and(|it| it.contains("PowerShell/"))
-        });
-        // Many health checkers have that prefix as well, and these pages reveal no data.
-        let is_probe = || matches!(request.uri().path(), "/health" | "/livez" | "/readyz");
-        (has_browser_agent && !is_probe())
-            || [&header::ORIGIN, &header::REFERER, &FETCH_SITE].into_iter().any(|name| headers.contains_key(name))
+        let (headers, path) = (request.headers(), request.uri().path());
+        // A GET to a page's own origin over plain HTTP can lack all other signs. Other methods always have an origin.
+        let may_lack_origin = [Method::GET, Method::HEAD].contains(request.method());
+        // Many health checkers have a browser's user agent, and these pages reveal no data.
+        let is_probe = matches!(path, "/health" | "/livez" | "/readyz");
+        (may_lack_origin && !is_probe && has_browser_agent(headers))
+            || (headers.contains_key(header::ORIGIN) && !is_from_websocket_library(headers))
+            || headers.contains_key(&FETCH_SITE)
             || self.audience == Audience::Browsers
-            || request.uri().path().starts_with("/console/")
+            || path.starts_with("/console/")
     }
+}
+
+fn has_browser_agent(headers: &HeaderMap) -> bool {
+    /// Words in the user agents of libraries and tools that begin like a browser's.
+    const IMITATORS: [&str; 2] = ["Hutool", "PowerShell/"];
+    let agent = headers.get(header::USER_AGENT).map(|agent| String::from_utf8_lossy(agent.as_bytes()));
+    agent.is_some_and(|agent| agent.starts_with("Mozilla/") && !IMITATORS.iter().any(|word| agent.contains(word)))
+}
+
+/// Returns whether this is the handshake of a WebSocket library that names the server as its origin. A page cannot set the
+/// `Upgrade` header, nor the user agent of a handshake.
+fn is_from_websocket_library(headers: &HeaderMap) -> bool {
+    let origin = text(headers, &header::ORIGIN).trim_end_matches('/').split_once("://");
+    text(headers, &header::UPGRADE).eq_ignore_ascii_case("websocket")
+        && origin.is_some_and(|(_, authority)| authority == text(headers, &header::HOST))
+        && !has_browser_agent(headers)
+}
+
+/// Returns whether `host` is a name or an address without characters that have a meaning in a list, a shell or a policy.
+fn is_plain_host(host: &str) -> bool {
+    !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte))
+}
+
+fn is_plain_origin(origin: &str) -> bool {
+    let parts = origin.split_once("://");
+    parts.is_some_and(|(scheme, authority)| is_plain_host(scheme) && is_plain_host(&authority.replace(['[', ']'], "")))
 }
 
 /// Returns the origins of `urls` as browsers write them. It omits those that a content security policy cannot name: Unix
@@ -190,7 +236,7 @@ pub(crate) fn origins(urls: &[String]) -> Vec<String> {
     let origin = |url: &String| {
         let url: Url = url.parse().ok()?;
         let Address::Tcp { host, port } = url.address() else { return None };
-        if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)) {
+        if !is_plain_host(host) || host.contains(':') {
             return None;
         }
         let (scheme, default_port) = if url.is_secure() { ("https", 443) } else { ("http", 80) };

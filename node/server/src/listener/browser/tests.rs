@@ -9,7 +9,13 @@ fn texts(texts: &[&str]) -> Vec<String> {
 }
 
 fn member(origins: &[&str], hosts: &[&str]) -> Guard {
-    let urls = ["http://A.example:2379", "https://b.example:443", "http://127.0.0.1:22379", "unix://socket"];
+    let urls = [
+        "http://A.example:2379",
+        "https://b.example:443",
+        "http://127.0.0.1:22379",
+        "unix://socket",
+        "http://etcd_1:2379",
+    ];
     let access = BrowserAccess { origins: texts(origins), hosts: texts(hosts) };
     Guard::of_member(&access, Arc::new(move || texts(&urls))).for_clients()
 }
@@ -54,7 +60,10 @@ async fn a_browser_is_recognized_without_an_origin() {
         ("any.example", &[("user-agent", "node"), ("sec-fetch-mode", "cors")], 200),
         ("any.example", &[("user-agent", "Mozilla/5.0 (Windows NT 10.0) PowerShell/7.4.0")], 200),
         ("any.example", &[FIREFOX], 421),
-        ("any.example", &[("referer", "http://any.example/")], 421),
+        ("any.example", &[("user-agent", "Mozilla/5.0 (Windows NT 10.0) Chrome/75.0 Safari/537.36 Hutool")], 200),
+        // Go's client adds this header when it follows a redirect.
+        ("any.example", &[("user-agent", "Go-http-client/1.1"), ("referer", "http://any.example//health")], 200),
+        ("etcd_1:2379", &[FIREFOX], 200),
         ("a.example:2379", &[FIREFOX], 200),
         ("localhost:1", &[other_site, ("sec-fetch-dest", "image")], 403),
         ("localhost:1", &[other_site, ("sec-fetch-dest", "document")], 200),
@@ -62,6 +71,45 @@ async fn a_browser_is_recognized_without_an_origin() {
         assert_eq!(send(&guard, host, headers).await.0, expected, "{host} {headers:?}");
     }
     assert_eq!(send(&Guard::of_playground(), "any.example", &[]).await.0, 421);
+}
+
+#[tokio::test]
+async fn a_websocket_library_may_name_the_server_as_its_origin() {
+    let (guard, upgrade, own) = (member(&[], &["*"]), ("upgrade", "websocket"), ("origin", "http://any.example:1"));
+    for (headers, expected) in [
+        (&[upgrade, own][..], 200),
+        (&[upgrade, own, FIREFOX], 421),
+        (&[upgrade, ("origin", "http://other.example:1")], 421),
+        (&[own], 421),
+    ] {
+        assert_eq!(send(&guard, "any.example:1", headers).await.0, expected, "{headers:?}");
+    }
+}
+
+#[test]
+fn a_post_without_an_origin_is_not_from_a_browser() {
+    let request = Request::post("/v3/kv/put").header(FIREFOX.0, FIREFOX.1).body(()).unwrap();
+    assert!(!member(&[], &["*"]).applies_to(&request));
+}
+
+#[tokio::test]
+async fn a_list_is_extended_as_the_advice_says() {
+    let (host, origin) = (Refusal::Host("new.example".to_owned()), Refusal::Origin("http://[::1]:8".to_owned()));
+    let guard = member(&["http://old.example"], &["localhost"]);
+    assert_eq!(guard.advice(&host).unwrap(), "To allow it, add new.example to the list in --host-whitelist.");
+    assert_eq!(guard.advice(&origin).unwrap(), "To allow it, add http://[::1]:8 to the list in --cors.");
+    let guard = member(&["http://old.example", "http://[::1]:8"], &["localhost", "new.example"]);
+    assert_eq!(send(&guard, "new.example", &[FIREFOX]).await.0, 200);
+    assert_eq!(send(&guard, "localhost", &[("origin", "http://[::1]:8")]).await.0, 200);
+}
+
+#[test]
+fn no_advice_admits_other_sites_or_repeats_special_characters() {
+    let guard = member(&[], &["*"]);
+    for origin in ["null", "*", "http://a,*", "http://a';b"] {
+        assert_eq!(guard.advice(&Refusal::Origin(origin.to_owned())), None, "{origin}");
+    }
+    assert_eq!(guard.advice(&Refusal::Host("a';b".to_owned())).unwrap(), "Use localhost or an IP address.");
 }
 
 #[test]
