@@ -6,7 +6,7 @@ use quorate_etcd::initial_cluster::parts;
 /// The gate that makes a member dial its peers from its advertised address.
 pub(super) const LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
 
-const KNOWN: [&str; 11] = [
+const KNOWN: [&str; 12] = [
     "AllAlpha",
     "AllBeta",
     LOCAL_ADDRESS,
@@ -17,6 +17,7 @@ const KNOWN: [&str; 11] = [
     "FastLeaseKeepAlive",
     "LeaseCheckpoint",
     "LeaseCheckpointPersist",
+    "NonBlockingDefrag", // OpenShift passes this gate.
     "TxnModeWriteWithSharedBuffer",
     // Always off.
     "PriorityRequest",
@@ -72,7 +73,7 @@ mod tests {
     #[test]
     fn gates_are_checked_as_etcd_does() {
         let refusal = |text: &str| check(text).and_then(|()| check_dependencies(text)).unwrap_err().to_string();
-        assert_eq!(check("AllAlpha=true, CompactHashCheck=F,"), Ok(()));
+        assert_eq!(check("AllAlpha=true, CompactHashCheck=F,NonBlockingDefrag=true,"), Ok(()));
         assert_eq!(refusal("AllAlpha"), "missing bool value for AllAlpha");
         assert_eq!(refusal("Nope=true"), "unrecognized feature gate: Nope");
         assert!(refusal("AllBeta=x").starts_with("invalid value of AllBeta=x, err: strconv.ParseBool"));
