@@ -24,6 +24,8 @@ const DEPTH_MAX: usize = 32;
 const NODES_MAX: usize = 10_000;
 /// The maximum total size of all keys and values, with aliases expanded.
 const TEXT_BYTES_MAX: usize = 4 << 20;
+/// The maximum size of a key. It is copied into the path of each value below it.
+const KEY_BYTES_MAX: usize = 256;
 
 /// The maximum number of commas in a file. The parser buffers a whole `[...]` before it reports the first item, at
 /// about 400 bytes per item, so the other limits would apply too late.
@@ -56,6 +58,8 @@ pub(super) enum Problem {
     TrailingText,
     #[error("a key must be a string, not {0}")]
     InvalidKey(Node),
+    #[error("more than {KEY_BYTES_MAX} bytes in a key: too large for a configuration")]
+    LongKey,
     #[error("<< needs a map to merge, not {0}")]
     InvalidMerge(Node),
     #[error("more than {DEPTH_MAX} levels of nesting: too large for a configuration")]
@@ -163,7 +167,9 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Parsed, YamlError> {
                 warnings
                     .extend(parent.key().map(|key| format!("line {line}: duplicate key {key}, using the last value")));
                 let keys = open.iter().rev().filter_map(|(_, it)| it.key());
-                dropped.push(keys.fold(earlier, |node, key| Node::Map([(key.clone(), node)].into())));
+                let document = keys.fold(earlier, |node, key| Node::Map([(key.clone(), node)].into()));
+                count(document.size(), 0)?;
+                dropped.push(document);
             }
             None if root.is_none() => root = Some(node),
             None if node == Node::Null => {}
@@ -239,6 +245,7 @@ impl Open {
             Self::Map { entries, key, merged } => match (key.take(), node) {
                 (Some(name), node) if name == "<<" => merged.push(node),
                 (Some(name), node) => drop(entries.insert(name, node)),
+                (None, Node::Scalar(name)) if name.len() > KEY_BYTES_MAX => return Err(Problem::LongKey),
                 (None, Node::Scalar(name)) => {
                     let earlier = entries.remove(&name);
                     *key = Some(name);
@@ -387,6 +394,9 @@ mod tests {
         check(&|n| nested(n, "x"), 32, "32 levels of nesting");
         check(&|n| format!("a: &a {}\nb: {}", nested(20, "x"), nested(n, "*a")), 11, "32 levels of nesting");
         check(&|n| format!("a: b{}", ",".repeat(n)), 50_000, "50000 commas");
+        check(&|n| format!("? {}\n: {{a: 1, a: 2}}", "k".repeat(n)), 256, "256 bytes in a key");
+        // Each repeated key counts with its path.
+        check(&|n| format!("a:\n{}", " b: 1\n".repeat(n)), 1_428, "10000 keys and values");
         check(&|n| list("x", n), 9_999, "10000 keys and values");
         check(&|n| format!("a: &a {long}\nb: {}", list("*a", n)), 3, "4 MiB of text");
     }
