@@ -195,6 +195,14 @@ async fn origins_and_sizes_are_limited_and_a_closed_socket_ends_its_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_has_the_limit_of_operations() {
+    let server = Listening::member(&quorate(), "http", &[]).await;
+    let mut socket = Socket::open(&server, "/v3/kv/txn", "").await;
+    let reply = socket.ask(format!(r#"{{"compare":[{}{{}}]}}"#, "{},".repeat(20_000))).await;
+    assert_eq!(reply["message"], "etcdserver: too many operations in txn request");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_large_request_is_charged_while_it_arrives() {
     let server = Listening::member(&quorate(), "http", &[]).await;
     let await_charge = async |is_charged: bool| {

@@ -6,6 +6,7 @@ pub mod confinement;
 pub mod namespace;
 pub mod share;
 pub mod watch;
+pub mod wide;
 
 /// A client's authentication token. The proxy passes it on to members and never interprets it.
 pub type Token = std::sync::Arc<str>;

@@ -6,6 +6,7 @@
 
 pub mod request;
 pub mod response;
+pub mod txn_ops;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::{ClusterId, NodeId, Revision, Term};

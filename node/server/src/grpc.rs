@@ -25,7 +25,6 @@ mod stream;
 mod stream_metrics;
 mod timed;
 mod traffic;
-mod txn_ops;
 mod unary;
 mod watch;
 

@@ -99,19 +99,22 @@ impl Namespace {
 
     /// Adds the prefix to all comparisons and operations of `request`.
     pub fn enter_txn(&self, request: &mut pb::TxnRequest) {
-        use pb::request_op::Request;
         if self.is_empty() {
             return;
         }
         request.compare.iter_mut().for_each(|compare| self.enter_range(&mut compare.key, &mut compare.range_end));
-        for op in request.success.iter_mut().chain(&mut request.failure) {
-            match &mut op.request {
-                Some(Request::RequestRange(range)) => self.enter_range_request(range),
-                Some(Request::RequestPut(put)) => self.enter_put(put),
-                Some(Request::RequestDeleteRange(delete)) => self.enter_delete(delete),
-                Some(Request::RequestTxn(txn)) => self.enter_txn(txn),
-                None => {}
-            }
+        request.success.iter_mut().chain(&mut request.failure).for_each(|op| self.enter_op(op));
+    }
+
+    /// Adds the prefix to one operation of a transaction.
+    pub(super) fn enter_op(&self, op: &mut pb::RequestOp) {
+        use pb::request_op::Request;
+        match &mut op.request {
+            Some(Request::RequestRange(range)) => self.enter_range_request(range),
+            Some(Request::RequestPut(put)) => self.enter_put(put),
+            Some(Request::RequestDeleteRange(delete)) => self.enter_delete(delete),
+            Some(Request::RequestTxn(txn)) => self.enter_txn(txn),
+            None => {}
         }
     }
 

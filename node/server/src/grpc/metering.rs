@@ -22,19 +22,24 @@ pub(super) fn charge_requests(router: Router, resources: &Resources, bytes_max: 
             if request.extensions().get::<Prepaid>().is_some() || request.uri().path() == Rpc::RangeStream.path() {
                 return request;
             }
-            let client = resources.client(request.extensions()).clone();
-            let arrival = Arrival { resources, client, bytes_max, framing: Boundaries::default(), charge: None };
-            request.map(|body| {
-                Body::from_stream(stream::unfold((body.into_data_stream(), arrival), |(mut body, mut arrival)| async {
-                    let data = match body.next().await? {
-                        Ok(data) => arrival.charge(&data).await.map(|()| data),
-                        Err(error) => Err(error.into_inner()),
-                    };
-                    Some((data, (body, arrival)))
-                }))
-            })
+            charge_request(request, resources, bytes_max)
         },
     ))
+}
+
+/// Charges each large gRPC message in `request` while it arrives. No message counts as more than `bytes_max`.
+pub(crate) fn charge_request(request: Request, resources: Resources, bytes_max: usize) -> Request {
+    let client = resources.client(request.extensions()).clone();
+    let arrival = Arrival { resources, client, bytes_max, framing: Boundaries::default(), charge: None };
+    request.map(|body| {
+        Body::from_stream(stream::unfold((body.into_data_stream(), arrival), |(mut body, mut arrival)| async {
+            let data = match body.next().await? {
+                Ok(data) => arrival.charge(&data).await.map(|()| data),
+                Err(error) => Err(error.into_inner()),
+            };
+            Some((data, (body, arrival)))
+        }))
+    })
 }
 
 /// The arriving messages of one call.

@@ -16,12 +16,13 @@ use quorate_member::service::authenticate::AuthenticateCall;
 use quorate_member::service::call::MethodCall;
 use quorate_member::service::subject::Subject;
 use quorate_member::status::{Code, Status};
+use quorate_member::wire::txn_ops;
 
 use super::any_call::{AnyCall, decode};
 use super::calls::{Answer, Incoming};
 use super::format::Format;
 use super::status::transport_error;
-use super::{Caller, Server, describe, exchange, method_index, txn_ops, wants_leader};
+use super::{Caller, Server, describe, exchange, method_index, wants_leader};
 use crate::listener::deadline::Deadline;
 use crate::telemetry::activity::record::Record;
 use crate::telemetry::metrics::MethodMetrics;

@@ -88,7 +88,7 @@ async fn observe(proxy: Arc<Proxy>, request: Request) -> Response {
             Ok::<_, Status>(tonic::Response::new(leaders.map(leave)))
         }
     });
-    grpc.server_streaming(open, limit_silence(request)).await.into_response()
+    grpc.server_streaming(open, proxy.charged(limit_silence(request))).await.into_response()
 }
 
 async fn revoke(

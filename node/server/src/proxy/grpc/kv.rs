@@ -4,23 +4,28 @@ use std::sync::Arc;
 
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
+use axum::http::uri::PathAndQuery;
 use axum::response::Response;
 use http_body_util::{BodyExt as _, StreamBody};
+use prost::Message as _;
+use quorate_api::encoded::Encoded;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_member::budget::{Client, Cost};
 use quorate_member::client::Kind;
 use quorate_member::proxy::cache::{Change, Lookup};
+use quorate_member::proxy::wide;
+use quorate_member::rpc::Rpc;
 use tokio_stream::StreamExt as _;
 use tonic::Status;
-use tonic::client::GrpcService;
+use tonic::client::{Grpc, GrpcService};
 use tonic::codegen::StdError;
 use tonic_prost::ProstCodec;
 
 use super::Proxy;
 use super::forward::{onward, token};
 use super::share::Charging;
-use super::unary::{Caller, unary};
+use super::unary::{Caller, Txn, unary};
 use crate::grpc::{Format, messages};
 use crate::timeouts::limit_silence;
 use crate::workers::Workers;
@@ -123,13 +128,35 @@ impl Proxy {
         Ok(reply)
     }
 
-    async fn txn(&self, caller: Caller, mut request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        let change = PendingChange::new(self, Change::of_txn(&request));
-        self.namespace.enter_txn(&mut request);
-        let mut reply = self.call(&caller, Kind::Write, &request, |mut kv, it| async move { kv.txn(it).await }).await?;
+    async fn txn(&self, caller: Caller, request: Txn) -> Result<pb::TxnResponse, Status> {
+        let change = if let Txn::Decoded(request) = &request { Change::of_txn(request) } else { Change::AnyKey };
+        let change = PendingChange::new(self, change);
+        let mut reply = match request {
+            Txn::Decoded(mut request) => {
+                self.namespace.enter_txn(&mut request);
+                self.call(&caller, Kind::Write, &request, |mut kv, it| async move { kv.txn(it).await }).await?
+            }
+            Txn::Wide(request) => self.wide_txn(&caller, request).await?,
+        };
         change.finish(reply.header.map(|header| header.revision));
         self.namespace.leave_txn(&mut reply);
         Ok(reply)
+    }
+
+    /// Sends a transaction that stays encoded.
+    async fn wide_txn(&self, Caller { metadata, share }: &Caller, request: Bytes) -> Result<pb::TxnResponse, Status> {
+        let request = wide::enter(&self.namespace, request, self.send_bytes_max)?;
+        let send = |member| {
+            let mut grpc =
+                Grpc::new(share.charging(member, self.recv_bytes_max)).max_decoding_message_size(self.recv_bytes_max);
+            let request = onward(metadata, request.clone());
+            async move {
+                grpc.ready().await?;
+                grpc.unary(request, PathAndQuery::from_static(Rpc::Txn.path()), Encoded).await
+            }
+        };
+        let reply = share.call(|| self.upstream.call(Kind::Write, send)).await?.into_inner();
+        pb::TxnResponse::decode(reply).map_err(|error| Status::internal(error.to_string()))
     }
 }
 
@@ -150,7 +177,7 @@ handlers! {
     range: pb::RangeRequest => range;
     put: pb::PutRequest => put;
     delete_range: pb::DeleteRangeRequest => delete;
-    txn: pb::TxnRequest => txn;
+    txn: Txn => txn;
 }
 
 /// A `RangeStream` call is charged as a reply of this size, because the proxy holds one chunk at a time. A chunk of
@@ -183,7 +210,7 @@ pub(super) async fn range_stream(State(proxy): State<Arc<Proxy>>, request: Reque
             Ok(tonic::Response::new(chunks.map(leave)))
         }
     });
-    let response = grpc.server_streaming(open, limit_silence(request)).await;
+    let response = grpc.server_streaming(open, proxy.charged(limit_silence(request))).await;
     response.map(|body| polled_on(proxy.resources.workers.clone(), client, Body::new(body)))
 }
 

@@ -15,7 +15,7 @@ use tower_service::Service;
 use super::Proxy;
 use super::messages::Messages;
 use super::upstream::Attempt;
-use crate::grpc::Format;
+use crate::grpc::{Format, metering};
 
 /// The longest wait for memory. A paused stream on a busy connection can keep its share indefinitely.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -29,6 +29,11 @@ impl Proxy {
     pub(super) fn share(&self, client: &Client, format: &Format, is_read: bool, request: Option<Charge>) -> CallShare {
         let builder = Builder { budget: &self.resources.budget, client, copies: format.copies() };
         CallShare(Arc::new(Mutex::new(Share::new(builder, is_read, request))))
+    }
+
+    /// Charges each large message in the request of a streaming call while it arrives.
+    pub(super) fn charged(&self, request: axum::extract::Request) -> axum::extract::Request {
+        metering::charge_request(request, self.resources.clone(), self.send_bytes_max)
     }
 }
 

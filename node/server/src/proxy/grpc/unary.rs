@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::response::Response;
+use bytes::Bytes;
 use prost::Message;
 use quorate_api::etcdserverpb as pb;
 use quorate_member::budget::{Charge, Cost};
+use quorate_member::proxy::wide::is_wide;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -16,8 +18,19 @@ use super::Proxy;
 use super::share::CallShare;
 use crate::grpc::{Format, decode, exchange, transport_error};
 
+/// A request that the proxy can read.
+pub(super) trait Parse: Sized {
+    fn parse(message: Bytes) -> Result<Self, Status>;
+}
+
+impl<M: Message + Default> Parse for M {
+    fn parse(message: Bytes) -> Result<Self, Status> {
+        Ok(decode(message)?)
+    }
+}
+
 /// The request of a unary call.
-pub(super) trait Unary: Message + Default + 'static {
+pub(super) trait Unary: Parse + Send + 'static {
     /// Whether the reply may hold any number of keys.
     fn is_unbounded(&self) -> bool {
         false
@@ -74,6 +87,29 @@ impl Unary for pb::TxnRequest {
     }
 }
 
+/// The request of a `Txn` call.
+pub(super) enum Txn {
+    Decoded(pb::TxnRequest),
+    /// A transaction that would need too much memory if it were decoded. See [`quorate_member::proxy::wide`].
+    Wide(Bytes),
+}
+
+impl Parse for Txn {
+    fn parse(message: Bytes) -> Result<Self, Status> {
+        Ok(if is_wide(&message) { Self::Wide(message) } else { Self::Decoded(decode(message)?) })
+    }
+}
+
+impl Unary for Txn {
+    fn is_unbounded(&self) -> bool {
+        if let Self::Decoded(txn) = self { txn.is_unbounded() } else { true }
+    }
+
+    fn is_read(&self) -> bool {
+        matches!(self, Self::Decoded(txn) if txn.is_read())
+    }
+}
+
 /// Calls `answer` with the message in `request`, which may have up to `bytes_max` bytes, and encodes the reply.
 pub(super) async fn unary<Q, R, F>(
     proxy: Arc<Proxy>,
@@ -114,7 +150,7 @@ impl Proxy {
 
 async fn respond<Q, R, F>(
     proxy: Arc<Proxy>,
-    request: tonic::Request<bytes::Bytes>,
+    request: tonic::Request<Bytes>,
     charge: Option<Charge>,
     format: Format,
     answer: impl FnOnce(Arc<Proxy>, Caller, Q) -> F + Send,
@@ -126,7 +162,7 @@ where
 {
     let (metadata, extensions, message) = request.into_parts();
     let (workers, client) = (&proxy.resources.workers, proxy.resources.client(&extensions));
-    let message: Q = decode(message)?;
+    let message = Q::parse(message)?;
     let (share, is_unbounded) = (proxy.share(client, &format, message.is_read(), charge), message.is_unbounded());
     let answered = answer(Arc::clone(&proxy), Caller { metadata, share: share.clone() }, message);
     let reply =

@@ -92,7 +92,7 @@ pub(super) async fn serve(State(proxy): State<Arc<Proxy>>, request: Request) -> 
     let codec = ProstCodec::<WatchReply, pb::WatchRequest>::default();
     let mut grpc = messages(codec, proxy.send_bytes_max, request.headers());
     let open = tower::service_fn(|request| std::future::ready(Ok(tonic::Response::new(proxy.open_stream(request)))));
-    grpc.streaming(open, request).await.into_response()
+    grpc.streaming(open, proxy.charged(request)).await.into_response()
 }
 
 /// The receiving end of a client's replies. Dropping it closes the client's stream.
