@@ -14,7 +14,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tower_service::Service as _;
 
 use crate::authority::{Authority, connector, flags};
-use crate::process::{Node, cluster_of, free_port};
+use crate::process::{Node, cluster_of, free_port, wait_for};
+use crate::proxy::Proxy;
 
 /// Whether a server on this port completes a handshake with `connector`. In TLS 1.2 it verifies the client before that.
 async fn is_accepted(port: u16, mut connector: Connector) -> Result<(), String> {
@@ -100,12 +101,88 @@ async fn a_revocation_ends_the_open_connections_of_that_certificate() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn removing_a_ca_ends_the_open_connections_of_its_certificates() {
+    let folder = tempfile::tempdir().unwrap();
+    let [kept, leaked] = ["kept", "leaked"].map(|name| Authority::new(folder.path(), name));
+    let bundle = folder.path().join("bundle");
+    trust(&bundle, &[&kept, &leaked]);
+    let own = Files { trusted_ca: Some(bundle.clone()), ..kept.sign("server", |_| {}) };
+    let more = [flags("", &own, true), flags("peer-", &own, true)].concat();
+    let mut nodes = cluster_of(folder.path(), 1, "https", &more);
+    nodes[0].start_and_wait();
+    let proxy_flags = flags("", &own, true).into_iter().take(3).map(|(flag, path)| format!("{flag}={path}"));
+    let proxy_flags = Vec::from_iter(proxy_flags);
+    let proxy = Proxy::grpc(folder.path(), &nodes, &Vec::from_iter(proxy_flags.iter().map(String::as_str)));
+
+    let (app, former) = (kept.sign("app", |_| {}), leaked.sign("former", |_| {}));
+    let former = Files { trusted_ca: app.trusted_ca.clone(), ..former };
+    let mut streams = Vec::new();
+    for port in [nodes[0].client_port, nodes[0].peer_port, proxy.port] {
+        let mut pair = [open(port, connector(&app)).await, open(port, connector(&former)).await];
+        assert!(is_answered(&mut pair[1]).await);
+        streams.push(pair);
+    }
+    trust(&bundle, &[&kept]);
+    for [app, former] in &mut streams {
+        wait_for("the connection ends", &nodes[0], async || !is_answered(former).await).await;
+        assert!(is_answered(app).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ca_file_that_excludes_the_member_itself_ends_no_connection_to_a_peer() {
+    let folder = tempfile::tempdir().unwrap();
+    let [ours, wrong] = ["ours", "wrong"].map(|name| Authority::new(folder.path(), name));
+    let bundle = folder.path().join("bundle");
+    trust(&bundle, &[&ours]);
+    let (other, own) = (ours.sign("other", |_| {}), ours.sign("own", |_| {}));
+    let own = Files { trusted_ca: Some(bundle.clone()), ..own };
+    let more = [flags("", &own, true), flags("peer-", &own, true)].concat();
+    let mut node = cluster_of(folder.path(), 1, "https", &more).remove(0);
+    node.start_and_wait();
+    let mut incoming = open(node.peer_port, connector(&other)).await;
+    let of_peer = Connector::new(&own, Trust::Verified, Options { is_for_peers: true, ..Options::default() }).unwrap();
+    let mut outgoing = open(node.peer_port, of_peer.clone()).await;
+    // A proxy has no quorum to lose.
+    let nameless = ours.sign("proxy", |it| it.distinguished_name = rcgen::DistinguishedName::new());
+    let of_proxy =
+        Connector::for_proxy(&Files { trusted_ca: Some(bundle.clone()), ..nameless }, Trust::Verified).unwrap();
+    let mut upstream = open(node.peer_port, of_proxy.clone()).await;
+    assert!(is_answered(&mut upstream).await);
+
+    trust(&bundle, &[&wrong]);
+    wait_for("the file is reloaded", &node, async || is_accepted(node.peer_port, tls12(&other)).await.is_err()).await;
+    wait_for("the peer has reloaded it", &node, async || {
+        of_peer.certificates().await.iter().any(|it| it.cert.subject.contains("wrong"))
+    })
+    .await;
+    wait_for("the proxy's connection ends", &node, async || !is_answered(&mut upstream).await).await;
+    assert!(is_answered(&mut incoming).await && is_answered(&mut outgoing).await);
+}
+
+/// Replaces the file at `bundle` with one that has the certificates of `authorities`.
+fn trust(bundle: &Path, authorities: &[&Authority]) {
+    let certificates = authorities.iter().map(|it| std::fs::read_to_string(it.folder.join("ca.pem")).unwrap());
+    std::fs::write(bundle, String::from_iter(certificates)).unwrap();
+}
+
+/// Opens a connection for HTTP/1.1.
+async fn open(port: u16, connector: Connector) -> quorate_tls::Stream {
+    let url = format!("https://127.0.0.1:{port}").parse().unwrap();
+    connector.for_http1().call(url).await.unwrap().into_inner()
+}
+
 /// Returns whether a request on this open connection gets its response.
 async fn is_answered(stream: &mut quorate_tls::Stream) -> bool {
     let exchange = async {
         stream.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
         stream.flush().await?;
-        while stream.read_u8().await? != b'}' {}
+        // A member's reply ends with a brace, and a proxy's with "not found".
+        let mut reply = Vec::new();
+        while !reply.ends_with(b"}") && !reply.ends_with(b"not found\n") {
+            reply.push(stream.read_u8().await?);
+        }
         std::io::Result::Ok(())
     };
     tokio::time::timeout(Duration::from_secs(30), exchange).await.unwrap().is_ok()

@@ -56,6 +56,13 @@ impl CipherSuites {
         listed.contains(&suite.suite()) || (suite.tls13().is_some() && !lists_tls13)
     }
 
+    /// Whether these suites allow one that `others` do not.
+    #[must_use]
+    pub fn exceed(&self, others: &Self) -> bool {
+        let all = rustls::crypto::aws_lc_rs::DEFAULT_CIPHER_SUITES;
+        all.iter().any(|suite| self.contain(*suite) && !others.contain(*suite))
+    }
+
     /// Whether any suite of TLS 1.2 may be used.
     #[must_use]
     pub fn allow_tls12(&self) -> bool {

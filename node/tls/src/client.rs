@@ -22,9 +22,11 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::Uri;
 
+use crate::chain::Purpose;
 use crate::files::{Contents, revoked};
 use crate::pki::in_use::{self, InUse};
 use crate::reload::Reloading;
+use crate::revocable::Verifying;
 use crate::verifier::{Verifier, observe};
 use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, handshake, revocable};
 
@@ -43,7 +45,10 @@ pub enum Trust {
 /// A connection error may contain a [`HandshakeError`](crate::HandshakeError) or a [`LookupError`](quorate_system::net::LookupError).
 #[derive(Clone)]
 pub struct Connector {
-    tls: Option<Arc<Reloading<ClientConfig>>>,
+    tls: Option<Arc<Reloading<Verifying<ClientConfig>>>>,
+    /// Whether an open connection fails once the server's certificate is revoked, or its CA is removed. The files are then
+    /// read twice per second, so only members and proxies do this by default.
+    rechecks: bool,
     /// The Unix socket to connect to, regardless of the host in the URL.
     socket: Option<PathBuf>,
     /// The name that certificates must have, if it is not the URL's host.
@@ -69,6 +74,7 @@ impl Connector {
     pub fn plain() -> Self {
         Self {
             tls: None,
+            rechecks: false,
             socket: None,
             name: None,
             offers_http2: true,
@@ -93,7 +99,7 @@ impl Connector {
     /// # Errors
     /// See [`TlsError`].
     pub fn for_proxy(files: &Files, trust: Trust) -> Result<Self, TlsError> {
-        Self::checking(files, trust, Options::default(), refuse_common_name)
+        Ok(Self { rechecks: true, ..Self::checking(files, trust, Options::default(), refuse_common_name)? })
     }
 
     /// Creates a connector that uses only the file contents that pass `check`.
@@ -104,12 +110,13 @@ impl Connector {
         check: fn(&Files, &Contents) -> Result<(), TlsError>,
     ) -> Result<Self, TlsError> {
         files.pair()?;
+        let rechecks = options.is_for_peers || options.crl.is_some();
         let (paths, files) = (files.paths(options.crl.as_ref()), files.clone());
         let config = Reloading::new(paths, move |contents| {
             check(&files, contents)?;
             config(&files, trust, &options, contents)
         })?;
-        Ok(Self { tls: Some(config), ..Self::plain() })
+        Ok(Self { tls: Some(config), rechecks, ..Self::plain() })
     }
 
     /// Connects to the unix socket at `path`. The host in a URL is then only the name that its certificate must have.
@@ -205,7 +212,8 @@ impl Connector {
         let tls = self.tls.ok_or_else(|| refuse("TLS is not configured, but the URL requires it"))?;
         let name = ServerName::try_from(self.name.unwrap_or_else(|| net::without_zone(&host).to_owned()))
             .map_err(|_| refuse("the host is not a valid TLS server name"))?;
-        let mut config = tls.current().await;
+        let changes = self.rechecks.then(|| tls.changes());
+        let mut config = Arc::clone(&tls.current().await.config);
         if !self.offers_http2 {
             Arc::make_mut(&mut config).alpn_protocols.clear();
         }
@@ -215,8 +223,8 @@ impl Connector {
             .map_err(|_| handshake::timed_out())?;
         let mut stream = connected.map_err(|error| handshake::translate(&error))?;
         let (socket, session) = stream.get_mut();
-        if let Some((chain, revoked)) = session.peer_certificates().zip(tls.revocations()) {
-            revocable::guard(socket, chain, revoked);
+        if let Some((chain, changes)) = session.peer_certificates().zip(changes) {
+            revocable::guard(socket, chain, Purpose::Server, changes);
         }
         Ok(Opened::Tls(Box::new(stream)))
     }
@@ -238,19 +246,29 @@ fn refuse_common_name(files: &Files, contents: &Contents) -> Result<(), TlsError
     }
 }
 
-fn config(files: &Files, trust: Trust, options: &Options, contents: &Contents) -> Result<ClientConfig, TlsError> {
+fn config(
+    files: &Files,
+    trust: Trust,
+    options: &Options,
+    contents: &Contents,
+) -> Result<Verifying<ClientConfig>, TlsError> {
     let authorities = match trust {
         Trust::Verified => Some(files.authorities(contents)?),
         Trust::Anyone => None,
     };
-    let verifier = Verifier::new(authorities, revoked(options.crl.as_ref(), contents)?, options.allowed.clone());
+    let identity = files.identity(contents)?;
+    let mut verifier = Verifier::new(authorities, revoked(options.crl.as_ref(), contents)?, options.allowed.clone());
+    if let Some(own) = identity.as_ref().filter(|_| options.is_for_peers) {
+        verifier = verifier.sparing_unless_trusted(&own.cert, Purpose::Client);
+    }
+    let verifier = Arc::new(verifier);
     let (provider, versions) = options.protocol()?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)
         .expect("there is a cipher suite for every version")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = match files.identity(contents)? {
+        .with_custom_certificate_verifier(verifier.clone());
+    let mut config = match identity {
         Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
         None => builder.with_no_client_auth(),
     };
@@ -258,7 +276,7 @@ fn config(files: &Files, trust: Trust, options: &Options, contents: &Contents) -
     // Disable resumption, because it skips certificate verification. Connections are long-lived, so it would save
     // little.
     config.resumption = Resumption::disabled();
-    Ok(config)
+    Ok(Verifying { config: Arc::new(config), verifier: Some(verifier) })
 }
 
 impl tower_service::Service<Uri> for Connector {

@@ -71,6 +71,9 @@ pub struct Options {
     pub crl: Option<PathBuf>,
     /// Whether a client's certificate must be for the address that it connects from. (etcd: checkCertSAN)
     pub checks_address: bool,
+    /// Whether the other side is a member of the same cluster. Removing a CA then ends no open connection while this
+    /// side's own certificate is not trusted either, so that a wrong CA file does not cost the quorum.
+    pub is_for_peers: bool,
 }
 
 impl Default for Options {
@@ -85,7 +88,7 @@ impl Options {
     #[must_use]
     pub fn versions(min: TlsVersion, max: TlsVersion) -> Self {
         let (cipher_suites, allowed) = (CipherSuites::default(), AllowedNames::Any);
-        Self { min, max, cipher_suites, allowed, crl: None, checks_address: false }
+        Self { min, max, cipher_suites, allowed, crl: None, checks_address: false, is_for_peers: false }
     }
 
     /// Returns a cryptography provider that has only the allowed cipher suites, and the usable TLS versions.

@@ -1,6 +1,5 @@
 //! Rebuilds a TLS configuration when its files change.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,9 +8,8 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::TlsError;
-use crate::files::{Contents, revoked};
+use crate::files::Contents;
 use crate::pki::{InUse, in_use};
-use crate::revocable::Revoked;
 
 /// The minimum interval between checks of the files. A check costs less than a handshake.
 const FRESH: Duration = Duration::from_millis(250);
@@ -21,7 +19,7 @@ const SETTLE: Duration = Duration::from_millis(50);
 const SETTLE_TIMES: u32 = 20;
 /// How long a caller waits for a check. The files may be on a disk that hangs.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval between checks for the sake of open connections, if there is a revocation list.
+/// The interval between checks for the sake of open connections.
 const POLL: Duration = Duration::from_millis(500);
 
 /// Builds a configuration from the contents of its files.
@@ -35,14 +33,13 @@ type Make<T> = dyn Fn(&Contents) -> Result<T, TlsError> + Send + Sync;
 pub(crate) struct Reloading<T> {
     paths: Vec<Option<PathBuf>>,
     make: Box<Make<T>>,
-    state: Mutex<State<T>>,
-    /// The serial numbers in the revocation list of the current configuration.
-    revoked: watch::Sender<BTreeSet<Vec<u8>>>,
+    state: Mutex<State>,
+    /// The current configuration.
+    value: watch::Sender<Arc<T>>,
     polling: Once,
 }
 
-struct State<T> {
-    value: Arc<T>,
+struct State {
     contents: Arc<Contents>,
     certificates: Arc<[InUse]>,
     read_at: Instant,
@@ -59,11 +56,10 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         make: impl Fn(&Contents) -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<Arc<Self>, TlsError> {
         let contents = Contents::read(&paths)?;
-        let value = Arc::new(make(&contents)?);
-        let revoked = watch::Sender::new(revoked(crl(&paths), &contents)?);
+        let value = watch::Sender::new(Arc::new(make(&contents)?));
         let (certificates, contents) = (in_use::loaded(&paths, &contents), Arc::new(contents));
-        let state = State { value, contents, certificates, read_at: Instant::now(), is_checking: false, problem: None };
-        Ok(Arc::new(Self { paths, make: Box::new(make), state: Mutex::new(state), revoked, polling: Once::new() }))
+        let state = State { contents, certificates, read_at: Instant::now(), is_checking: false, problem: None };
+        Ok(Arc::new(Self { paths, make: Box::new(make), state: Mutex::new(state), value, polling: Once::new() }))
     }
 
     /// Returns the current configuration. When a check is due, the first caller waits for it on a blocking thread, and
@@ -72,14 +68,14 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
             if state.is_checking || state.read_at.elapsed() < FRESH || self.paths.iter().all(Option::is_none) {
-                return Arc::clone(&state.value);
+                return Arc::clone(&self.value.borrow());
             }
             (state.read_at, state.is_checking) = (Instant::now(), true);
         }
         let this = Arc::clone(self);
         // After a timeout, the check continues in the background.
         let _ = tokio::time::timeout(CHECK_TIMEOUT, tokio::task::spawn_blocking(move || this.refresh())).await;
-        Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner).value)
+        Arc::clone(&self.value.borrow())
     }
 
     /// Returns the certificates of the current configuration.
@@ -88,10 +84,10 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner).certificates)
     }
 
-    /// Subscribes to the revocation list, or returns `None` if there is none. From then on, the files are checked even if no
-    /// new connection needs them.
-    pub(crate) fn revocations(self: &Arc<Self>) -> Option<Revoked> {
-        crl(&self.paths)?;
+    /// Subscribes to later configurations. From then on, the files are checked even if no new connection needs them.
+    ///
+    /// Call this before [`Reloading::current`], so that a change during the handshake is not missed.
+    pub(crate) fn changes(self: &Arc<Self>) -> watch::Receiver<Arc<T>> {
         self.polling.call_once(|| {
             let this = Arc::downgrade(self);
             tokio::spawn(async move {
@@ -102,7 +98,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
                 }
             });
         });
-        Some(self.revoked.subscribe())
+        self.value.subscribe()
     }
 
     fn refresh(&self) {
@@ -122,10 +118,9 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         }
         let made = match found {
             Ok(found) if found == *known => Ok(None),
-            Ok(found) => (self.make)(&found).and_then(|value| {
-                self.revoked.send_replace(revoked(crl(&self.paths), &found)?);
-                Ok(Some((Arc::new(value), in_use::loaded(&self.paths, &found), Arc::new(found))))
-            }),
+            Ok(found) => {
+                (self.make)(&found).map(|value| Some((value, in_use::loaded(&self.paths, &found), Arc::new(found))))
+            }
             Err(error) => Err(error),
         };
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -134,7 +129,8 @@ impl<T: Send + Sync + 'static> Reloading<T> {
             Ok(None) => state.problem = None,
             Ok(Some((value, certificates, contents))) => {
                 state.certificates = certificates;
-                (state.value, state.contents, state.problem) = (value, contents, None);
+                (state.contents, state.problem) = (contents, None);
+                self.value.send_replace(Arc::new(value));
                 info!(files = self.files(), "reloaded certificates");
             }
             Err(error) => {
@@ -152,11 +148,6 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         let names = self.paths.iter().flatten().map(|path| path.display().to_string());
         names.collect::<Vec<_>>().join(", ")
     }
-}
-
-/// Returns the revocation list among the paths of [`crate::Files::paths`].
-fn crl(paths: &[Option<PathBuf>]) -> Option<&PathBuf> {
-    paths.get(3)?.as_ref()
 }
 
 #[cfg(test)]

@@ -1,48 +1,64 @@
-//! Ends open connections whose other side has a certificate that was revoked after the handshake.
+//! Ends open connections whose other side has lost its access after the handshake, because its certificate was revoked
+//! or its certificate authority (CA) was removed.
 
-use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tracing::warn;
 
 use crate::Stream;
-use crate::certificate::Certificate;
+use crate::chain::Purpose;
 use crate::refusal::Refusal;
+use crate::verifier::Verifier;
 
-/// The serial numbers in the revocation lists that are currently in use.
-pub(crate) type Revoked = watch::Receiver<BTreeSet<Vec<u8>>>;
+/// A configuration of rustls, with its verifier.
+pub(crate) struct Verifying<C> {
+    pub(crate) config: Arc<C>,
+    /// `None` if the other side needs no certificate.
+    pub(crate) verifier: Option<Arc<Verifier>>,
+}
 
-/// Makes all reads and writes of `socket` fail once a certificate of `chain` is revoked.
-pub(crate) fn guard(socket: &mut Stream, chain: &[CertificateDer<'_>], mut revoked: Revoked) {
-    let serials = chain.iter().filter_map(|der| Some(Certificate::parse(der).ok()?.serial().to_vec())).collect();
-    // The lists may have changed during the handshake.
-    revoked.mark_changed();
+/// The configurations that replace the one of a handshake.
+type Changes<C> = watch::Receiver<Arc<Verifying<C>>>;
+
+/// Makes all reads and writes of `socket` fail once a later configuration refuses the other side's `chain`.
+pub(crate) fn guard<C: Send + Sync + 'static>(
+    socket: &mut Stream,
+    chain: &[CertificateDer<'static>],
+    purpose: Purpose,
+    changes: Changes<C>,
+) {
     let inner = std::mem::replace(socket, Box::new(tokio::io::empty()));
-    *socket = Box::new(Revocable { socket: inner, serials, revoked, refusal: None });
+    let (chain, accepted_at) = (chain.to_vec(), UnixTime::now());
+    *socket = Box::new(Revocable { socket: inner, chain, purpose, accepted_at, changes, refusal: None });
 }
 
 /// The socket below a TLS connection.
-struct Revocable {
+struct Revocable<C> {
     socket: Stream,
-    /// The serial numbers of the other side's chain.
-    serials: Vec<Vec<u8>>,
-    revoked: Revoked,
+    chain: Vec<CertificateDer<'static>>,
+    purpose: Purpose,
+    accepted_at: UnixTime,
+    changes: Changes<C>,
     refusal: Option<Refusal>,
 }
 
-impl Revocable {
+impl<C> Revocable<C> {
     /// Returns the socket, unless the other side has lost its access.
     fn socket(&mut self) -> io::Result<Pin<&mut Stream>> {
-        if self.refusal.is_none() && self.revoked.has_changed().unwrap_or(false) {
-            let revoked = self.revoked.borrow_and_update();
-            if let Some(serial) = self.serials.iter().find(|serial| revoked.contains(*serial)) {
-                warn!(serial = hex::encode(serial), "closing a connection, because its certificate has been revoked");
-                self.refusal = Some(Refusal::Revoked(hex::encode(serial)));
+        if self.refusal.is_none() && self.changes.has_changed().unwrap_or(false) {
+            let verifier = self.changes.borrow_and_update().verifier.clone();
+            self.refusal = verifier.and_then(|it| it.recheck(&self.chain, self.purpose, self.accepted_at).err());
+            if let Some(refusal) = &self.refusal {
+                warn!(
+                    error = refusal.to_string(),
+                    "closing a connection, because its certificate is no longer trusted"
+                );
             }
         }
         match &self.refusal {
@@ -52,13 +68,13 @@ impl Revocable {
     }
 }
 
-impl AsyncRead for Revocable {
+impl<C> AsyncRead for Revocable<C> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.get_mut().socket()?.poll_read(context, into)
     }
 }
 
-impl AsyncWrite for Revocable {
+impl<C> AsyncWrite for Revocable<C> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.get_mut().socket()?.poll_write(context, bytes)
     }

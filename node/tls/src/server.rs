@@ -13,18 +13,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
+use crate::chain::Purpose;
 use crate::files::{Contents, revoked};
 use crate::pki::in_use::{Connected, InUse};
 use crate::read_ahead::ReadAhead;
 use crate::reload::Reloading;
+use crate::revocable::Verifying;
 use crate::verifier::{Verifier, observe};
 use crate::{Files, HANDSHAKE_TIMEOUT, Options, Stream, TlsError, handshake, name, revocable};
 
 /// Performs the server's side of TLS handshakes. New connections use the current contents of the certificate,
-/// certificate authority (CA) and revocation list files. An open connection fails once its certificate is revoked.
+/// certificate authority (CA) and revocation list files. An open connection fails once its certificate is revoked,
+/// or its CA is removed.
 #[derive(Clone)]
 pub struct Acceptor {
-    config: Arc<Reloading<ServerConfig>>,
+    config: Arc<Reloading<Verifying<ServerConfig>>>,
+    /// Whether clients must present a certificate.
+    verifies: bool,
     checks_address: bool,
     connected: Arc<Connected>,
 }
@@ -76,9 +81,10 @@ impl Acceptor {
     /// See [`TlsError`].
     pub fn new(files: &Files, client_auth: bool, options: Options) -> Result<Self, TlsError> {
         let checks_address = options.checks_address;
+        let verifies = client_auth || files.trusted_ca.is_some();
         let (paths, files) = (files.paths(options.crl.as_ref()), files.clone());
-        let config = Reloading::new(paths, move |contents| config(&files, client_auth, &options, contents))?;
-        Ok(Self { config, checks_address, connected: Arc::default() })
+        let config = Reloading::new(paths, move |contents| config(&files, verifies, &options, contents))?;
+        Ok(Self { config, verifies, checks_address, connected: Arc::default() })
     }
 
     /// Returns the chain and the trusted CAs that a new connection would use.
@@ -111,7 +117,8 @@ impl Acceptor {
     async fn handshake(&self, mut io: Stream, address: Option<IpAddr>, client: &mut Rejected) -> io::Result<Accepted> {
         let hello = read_hello(&mut io).await?;
         client.server_name = hello.client_hello().server_name().unwrap_or_default().to_owned();
-        let config = self.config.current().await;
+        let changes = self.verifies.then(|| self.config.changes());
+        let config = Arc::clone(&self.config.current().await.config);
         let listing = Arc::new(OnceLock::new());
         let io: Stream = Box::new(ReadAhead::new(io).holding(listing.clone()));
         let (ended, shown) = observe(StartHandshake::from_parts(hello, io).into_stream(config)).await;
@@ -124,15 +131,20 @@ impl Acceptor {
         let (socket, session) = stream.get_mut();
         if let Some(chain) = session.peer_certificates() {
             listing.get_or_init(|| self.connected.add(chain));
-            if let Some(revoked) = self.config.revocations() {
-                revocable::guard(socket, chain, revoked);
+            if let Some(changes) = changes {
+                revocable::guard(socket, chain, Purpose::Client, changes);
             }
         }
         Ok(Accepted { stream, common_name: shown.common_name })
     }
 }
 
-fn config(files: &Files, client_auth: bool, options: &Options, contents: &Contents) -> Result<ServerConfig, TlsError> {
+fn config(
+    files: &Files,
+    verifies: bool,
+    options: &Options,
+    contents: &Contents,
+) -> Result<Verifying<ServerConfig>, TlsError> {
     let Some(identity) = files.identity(contents)? else {
         return Err(TlsError::Pair { key: String::new(), cert: String::new() });
     };
@@ -142,14 +154,22 @@ fn config(files: &Files, client_auth: bool, options: &Options, contents: &Conten
     let builder = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)
         .expect("there is a cipher suite for every version");
-    let verifies = client_auth || files.trusted_ca.is_some();
-    let builder = if verifies {
-        let verifier = Verifier::new(Some(files.authorities(contents)?), revoked, options.allowed.clone());
+    let verifier = if verifies {
+        let mut verifier = Verifier::new(Some(files.authorities(contents)?), revoked, options.allowed.clone());
         // The system's CAs are too many to list in the handshake.
-        let verifier = if files.trusted_ca.is_some() { verifier.with_hints() } else { verifier };
-        builder.with_client_cert_verifier(Arc::new(verifier))
+        if files.trusted_ca.is_some() {
+            verifier = verifier.with_hints();
+        }
+        if options.is_for_peers {
+            verifier = verifier.sparing_unless_trusted(&identity.cert, Purpose::Server);
+        }
+        Some(Arc::new(verifier))
     } else {
-        builder.with_no_client_auth()
+        None
+    };
+    let builder = match verifier.clone() {
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
+        None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -159,7 +179,7 @@ fn config(files: &Files, client_auth: bool, options: &Options, contents: &Conten
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }
-    Ok(config)
+    Ok(Verifying { config: Arc::new(config), verifier })
 }
 
 /// Reads the ClientHello. A client that sends plain HTTP instead gets an HTTP error.

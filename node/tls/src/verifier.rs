@@ -36,6 +36,8 @@ pub(crate) struct Verifier {
     allowed: AllowedNames,
     /// The CA names that are sent to clients to help them choose a certificate.
     hints: Vec<DistinguishedName>,
+    /// Whether an open connection may outlive the trust in its CA.
+    spares_untrusted: bool,
 }
 
 /// What a handshake learned about the other side's certificate.
@@ -70,7 +72,47 @@ pub(crate) async fn observe<T>(handshake: impl Future<Output = io::Result<T>>) -
 
 impl Verifier {
     pub(crate) fn new(authorities: Option<Authorities>, revoked: BTreeSet<Vec<u8>>, allowed: AllowedNames) -> Self {
-        Self { authorities, revoked, allowed, hints: Vec::new() }
+        Self { authorities, revoked, allowed, hints: Vec::new(), spares_untrusted: false }
+    }
+
+    /// Lets open connections outlive their CA if the CA of this side's `own` chain is missing too.
+    pub(crate) fn sparing_unless_trusted(mut self, own: &[CertificateDer<'_>], purpose: Purpose) -> Self {
+        let checked = self.check_chain(own, purpose, UnixTime::now());
+        self.spares_untrusted = matches!(checked, Err(Refusal::UnknownAuthority { .. }));
+        self
+    }
+
+    /// Checks whether a connection may stay open, whose `chain` an earlier verifier has accepted at `accepted_at`.
+    ///
+    /// A certificate may expire during a connection, and a renewed CA may be younger than the connection. It is therefore
+    /// enough that the chain is valid at one of the two times.
+    pub(crate) fn recheck(
+        &self,
+        chain: &[CertificateDer<'_>],
+        purpose: Purpose,
+        accepted_at: UnixTime,
+    ) -> Result<(), Refusal> {
+        let certificates = Vec::from_iter(chain.iter().filter_map(|der| Certificate::parse(der).ok()));
+        self.check_serials(&certificates)?;
+        if self.spares_untrusted {
+            return Ok(());
+        }
+        self.check_chain(chain, purpose, accepted_at).or_else(|_| self.check_chain(chain, purpose, UnixTime::now()))
+    }
+
+    /// Checks that `chain`, leaf first, leads to a trusted certificate.
+    fn check_chain(&self, chain: &[CertificateDer<'_>], purpose: Purpose, now: UnixTime) -> Result<(), Refusal> {
+        let Some(authorities) = &self.authorities else { return Ok(()) };
+        let certificates = chain.iter().map(|der| Certificate::parse(der)).collect::<Result<Vec<_>, _>>()?;
+        let (leaf, others) = certificates.split_first().ok_or(Refusal::Malformed("no certificate"))?;
+        chain::verify(&chain[0], leaf, others, authorities, purpose, seconds(now))
+    }
+
+    fn check_serials<'a>(&self, certificates: impl IntoIterator<Item = &'a Certificate<'a>>) -> Result<(), Refusal> {
+        match certificates.into_iter().map(Certificate::serial).find(|serial| self.revoked.contains(*serial)) {
+            Some(serial) => Err(Refusal::Revoked(hex::encode(serial))),
+            None => Ok(()),
+        }
     }
 
     /// Sends the names of the trusted CAs to clients. If the list is too long, no name is sent, so that a client offers
@@ -120,14 +162,9 @@ impl Verifier {
             leaf.extensions.names.clone().unwrap_or_default().check(host)?;
         }
         let purpose = if host.is_some() { Purpose::Server } else { Purpose::Client };
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        chain::verify(der, leaf, &others, authorities, purpose, now)?;
+        chain::verify(der, leaf, &others, authorities, purpose, seconds(now))?;
         self.allowed.check(leaf)?;
-        let mut serials = others.iter().chain([leaf]).map(Certificate::serial);
-        match serials.find(|serial| self.revoked.contains(*serial)) {
-            Some(serial) => Err(Refusal::Revoked(hex::encode(serial))),
-            None => Ok(()),
-        }
+        self.check_serials(others.iter().chain([leaf]))
     }
 
     /// Verifies a handshake signature. Unlike rustls' own function, it accepts certificates of every X.509 version.
@@ -155,6 +192,10 @@ impl Verifier {
         let key = SubjectPublicKeyInfoDer::from(certificate.public_key_info());
         verify_tls13_signature_with_raw_key(message, &key, signed, provider_algorithms())
     }
+}
+
+fn seconds(time: UnixTime) -> i64 {
+    i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
 impl ClientCertVerifier for Verifier {

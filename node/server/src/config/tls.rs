@@ -48,6 +48,7 @@ impl Tls {
         let allowed = allowed_names(flags.list("peer-cert-allowed-cn"), flags.list("peer-cert-allowed-hostname"))?;
         let self_signed = self_signed_flags(flags, "peer-auto-tls", data_dir.join("fixtures/peer"), &[urls])?;
         let mut this = Self::new(flags, "peer-", "peer", allowed, self_signed)?;
+        this.options.is_for_peers = true;
         this.options.checks_address = !flags.bool("peer-skip-client-san-verification");
         Ok(this)
     }
@@ -80,7 +81,7 @@ impl Tls {
             return Err(ConfigError::invalid(text));
         }
         let crl = path(&format!("{endpoint}-crl-file"));
-        let options = Options { min, max, cipher_suites, allowed, crl, checks_address: false };
+        let options = Options { cipher_suites, allowed, crl, ..Options::versions(min, max) };
         let self_signed = self_signed.filter(|_| files.is_empty());
         Ok(Self { files, client_files, client_cert_auth, options, self_signed, endpoint })
     }
