@@ -37,6 +37,7 @@ mod online_migration;
 mod permissions;
 mod proxy;
 mod released;
+mod remedies;
 mod restore;
 mod revocation;
 mod rolling_restart;

@@ -2,7 +2,9 @@
 
 mod distance;
 mod guarantees;
+mod limits;
 mod namespace;
+mod remedies;
 
 use std::path::Path;
 use std::time::Duration;

@@ -18,6 +18,8 @@ mod legacy;
 mod memory_budget;
 mod memory_limit;
 mod protection;
+mod spelling;
+mod strength;
 pub mod table;
 mod tls;
 mod yaml;
@@ -33,6 +35,7 @@ use quorate_member::peer::applicant::Joined;
 use quorate_member::url::Url;
 use quorate_member::wire::Limits;
 
+pub(crate) use self::addresses::is_loopback;
 pub use self::command_line::CommandLine;
 pub(crate) use self::definition::Kind;
 pub(crate) use self::help::{FLAGS_TEXT, USAGE_TEXT};

@@ -41,6 +41,8 @@ pub struct JwtOptions {
     pub private_key: Option<PathBuf>,
     /// How long a token is valid.
     pub ttl: Duration,
+    /// The names of the other options, which have no effect.
+    pub unknown: Vec<String>,
 }
 
 impl JwtOptions {
@@ -51,6 +53,7 @@ impl JwtOptions {
     pub fn parse(text: &str, duration: impl Fn(&str) -> Option<Duration>) -> Result<Self, String> {
         const INVALID: &str = "auth: invalid auth options";
         let (mut method, mut public_key, mut private_key, mut ttl) = (None, None, None, None);
+        let mut unknown = Vec::new();
         for pair in text.split(',') {
             let (name, value) = pair.split_once('=').ok_or(INVALID)?;
             if value.is_empty() {
@@ -61,8 +64,10 @@ impl JwtOptions {
                 "pub-key" => public_key.replace(PathBuf::from(value)).is_some(),
                 "priv-key" => private_key.replace(PathBuf::from(value)).is_some(),
                 "ttl" => ttl.replace(duration(value).ok_or(INVALID)?).is_some(),
-                // Differs from etcd, which ignores the option, and so turns a misspelt `ttl` into the default.
-                _ => return Err(format!("{INVALID}: unknown option {name:?}")),
+                _ => {
+                    unknown.push((name, duration(value)));
+                    false
+                }
             };
             if twice {
                 return Err(INVALID.to_owned());
@@ -72,7 +77,13 @@ impl JwtOptions {
         if public_key.is_none() && private_key.is_none() {
             return Err("auth: missing key data".to_owned());
         }
-        Ok(Self { method, public_key, private_key, ttl: ttl.unwrap_or(Duration::from_secs(300)) })
+        let ttl = ttl.unwrap_or(Duration::from_secs(300));
+        // Differs from etcd, which turns a misspelt `ttl` into the default even if tokens then last longer.
+        if let Some((name, _)) = unknown.iter().find(|(_, asked)| asked.is_some_and(|asked| asked < ttl)) {
+            return Err(format!("{INVALID}: unknown option {name:?}: rename it to ttl"));
+        }
+        let unknown = unknown.into_iter().map(|(name, _)| name.to_owned()).collect();
+        Ok(Self { method, public_key, private_key, ttl, unknown })
     }
 }
 

@@ -1,14 +1,43 @@
 //! Reads the URLs on which a member listens, and the URLs that it advertises.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use quorate_etcd::config_error::ConfigError;
-use quorate_member::url::Url;
+use quorate_member::url::{Address, Url};
 
 use super::flags::Flags;
 use super::host::{self, Advertised};
 use super::{DefaultHost, Tls};
+
+/// Makes the default client URL use TLS if the flags give a certificate that no other URL uses. Returns a warning if it does.
+///
+// Differs from etcd, which ignores the certificate.
+pub(super) fn default_to_https(flags: &mut Flags) -> Option<String> {
+    const URL: &str = "https://localhost:2379";
+    let has_secure = |name| flags.urls(name).iter().any(Url::is_secure);
+    let has_certificate = flags.differs_from_default("cert-file") || flags.bool("auto-tls");
+    let is_used = has_secure("listen-client-http-urls") || has_secure("listen-metrics-urls");
+    let is_advertised = flags.is_set("advertise-client-urls");
+    let wants_http = flags.bool("allow-plaintext-urls") || (is_advertised && !has_secure("advertise-client-urls"));
+    if flags.is_set("listen-client-urls") || !has_certificate || is_used || wants_http {
+        return None;
+    }
+    flags.set("listen-client-urls", URL).expect("the URL is valid");
+    flags.copy_unless_set("listen-client-urls", "advertise-client-urls");
+    Some(format!("listening for clients on {URL} instead of http, because a certificate is set"))
+}
+
+/// Returns whether other machines can connect to `url` without TLS.
+pub(super) fn is_exposed(url: &Url) -> bool {
+    let Address::Tcp { host, .. } = url.address() else { return false };
+    !url.is_secure() && !is_loopback(host)
+}
+
+/// Returns whether only programs on this machine can connect to `host`.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
 
 /// The URLs on which a member listens.
 pub(super) struct Listening {

@@ -26,7 +26,7 @@ impl Bootstrap {
         flags: &Flags,
         name: &str,
         peer_urls: &[Url],
-        has_data: impl FnOnce() -> bool,
+        has_data: bool,
     ) -> Result<Self, ConfigError> {
         let discovery = discovery::discovery(flags)?;
         let initial_cluster = match flags.is_set("initial-cluster") && discovery.is_none() {
@@ -42,7 +42,7 @@ impl Bootstrap {
             _ => ClusterState::New,
         };
         // The member's data or the running cluster then identifies the member, so the list may be outdated.
-        let is_established = has_data() || state == ClusterState::Existing;
+        let is_established = has_data || state == ClusterState::Existing;
         let members = match is_established && !name.is_empty() {
             true => existing_members(&initial_cluster, &token)?,
             false => initial_members(&initial_cluster, &token)?,

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use quorate_etcd::config_error::ConfigError;
 use quorate_system::secrets::{has_private_key, redact};
 
-use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX};
-use super::{DefaultHost, HoldsMember, MemberConfig, archive, file, flags, legacy, protection, tls};
+use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX, directories};
+use super::{DefaultHost, HoldsMember, MemberConfig, addresses, archive, file, flags, legacy, protection, tls};
 
 /// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,9 +71,12 @@ impl CommandLine {
         warnings.extend(flags.without_effect());
         let config = legacy::apply(&mut flags).and_then(|deprecation| {
             warnings.extend(deprecation);
-            protection::check(&flags)?;
-            let config = MemberConfig::from_flags(&flags, holds_member, default_host)?;
-            legacy::check_discovery(&flags, holds_member(&config.data_dir, config.wal_dir.as_deref()))?;
+            warnings.extend(addresses::default_to_https(&mut flags));
+            let (data_dir, wal_dir) = directories(&flags);
+            let has_data = holds_member(&data_dir, wal_dir.as_deref());
+            protection::check(&flags, has_data, holds_member)?;
+            let config = MemberConfig::from_flags(&flags, has_data, default_host)?;
+            legacy::check_discovery(&flags, has_data)?;
             Ok(config)
         });
         let mut config = config.map_err(|error| match &config_file {

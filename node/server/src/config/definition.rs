@@ -11,6 +11,7 @@ pub struct Group {
 }
 
 /// A flag that the server accepts.
+#[derive(Debug)]
 pub struct Flag {
     /// The name without leading dashes.
     pub name: &'static str,
@@ -19,7 +20,59 @@ pub struct Flag {
     /// The default in command-line syntax. It is empty for a deprecated flag.
     pub default: &'static str,
     pub(super) support: Support,
+    pub(super) protection: Protection,
     about: &'static str,
+}
+
+/// How a flag protects data or access. The server refuses to ignore a setting if the result would be weaker.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Protection {
+    pub(super) stronger: Stronger,
+    /// Flags that give the same protection if one of them is set.
+    pub(super) alternatives: &'static [&'static str],
+    /// The flag matters only if one of these flags is set. An empty list is no condition.
+    pub(super) prerequisites: &'static [&'static str],
+    /// Whether the flag matters only to a member without data.
+    pub(super) is_for_empty_member: bool,
+}
+
+/// Which of two values of a flag protects data or access better. `config/strength.rs` compares the values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stronger {
+    /// The flag protects nothing.
+    Neither,
+    /// `true`.
+    On,
+    /// `false`.
+    Off,
+    /// This value.
+    Value(&'static str),
+    /// Any value is stronger than the default.
+    Set,
+    /// A directory that holds a member is stronger than the default.
+    Occupied,
+    /// A list of several items is stronger than the default.
+    Several,
+    /// Different values cannot be compared, so only the same value or file is strong enough.
+    Same,
+    /// The higher number.
+    Higher,
+    /// The shorter duration.
+    Shorter,
+    /// The longer duration, where 0 means forever.
+    Longer,
+    /// The value with which tokens expire sooner.
+    ShorterTokens,
+    /// A part of the other list. An empty list or `*` allows everything.
+    FewerAllowed,
+    /// A part of the other list. An empty list allows nothing, and `*` allows everything.
+    FewerExceptions,
+    /// A part of the other value's cipher suites.
+    FewerSuites,
+    /// URLs that no other machine reaches without TLS.
+    Encrypted,
+    /// The list with more public keys. `config/archive.rs` checks this, because it finds a key under any name.
+    MoreRecipients,
 }
 
 /// The type of a flag's value.
@@ -81,6 +134,24 @@ impl Flag {
             _ => [self.about, "", ""],
         }
     }
+
+    /// Sets [`Protection::alternatives`].
+    pub(super) const fn or(mut self, flags: &'static [&'static str]) -> Self {
+        self.protection.alternatives = flags;
+        self
+    }
+
+    /// Sets [`Protection::prerequisites`].
+    pub(super) const fn beside(mut self, flags: &'static [&'static str]) -> Self {
+        self.protection.prerequisites = flags;
+        self
+    }
+
+    /// Sets [`Protection::is_for_empty_member`].
+    pub(super) const fn while_empty(mut self) -> Self {
+        self.protection.is_for_empty_member = true;
+        self
+    }
 }
 
 impl Kind {
@@ -104,18 +175,25 @@ pub(super) const fn group(title: &'static str, intro: &'static str, flags: &'sta
 }
 
 /// Defines a flag that takes effect.
-pub(super) const fn served(name: &'static str, kind: Kind, default: &'static str, about: &'static str) -> Flag {
-    Flag { name, kind, default, support: Support::Served, about }
+pub(super) const fn served(
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    stronger: Stronger,
+    about: &'static str,
+) -> Flag {
+    let protection = Protection { stronger, alternatives: &[], prerequisites: &[], is_for_empty_member: false };
+    Flag { name, kind, default, support: Support::Served, protection, about }
 }
 
 /// Defines a flag that is ignored with a warning.
 pub(super) const fn ignored(name: &'static str, kind: Kind, default: &'static str, about: &'static str) -> Flag {
-    Flag { name, kind, default, support: Support::Ignored, about }
+    Flag { support: Support::Ignored, ..served(name, kind, default, Stronger::Neither, about) }
 }
 
 /// Defines a flag that is ignored without a warning.
 pub(super) const fn unneeded(name: &'static str, kind: Kind, default: &'static str, about: &'static str) -> Flag {
-    Flag { name, kind, default, support: Support::Unneeded, about }
+    Flag { support: Support::Unneeded, ..ignored(name, kind, default, about) }
 }
 
 /// Defines a flag that etcd 3.7 also accepts and ignores.
@@ -125,7 +203,7 @@ pub(super) const fn obsolete(name: &'static str) -> Flag {
 
 /// Defines a deprecated flag that has a successor.
 pub(super) const fn replaced(name: &'static str, kind: Kind, successor: Successor) -> Flag {
-    Flag { name, kind, default: "", support: Support::Deprecated(successor), about: "" }
+    Flag { support: Support::Deprecated(successor), ..ignored(name, kind, "", "") }
 }
 
 /// Defines a deprecated name of the flag `new`.

@@ -74,6 +74,11 @@ const AS_DEFAULT: [(&str, &str); 4] =
 enum FileError {
     #[error(transparent)]
     Yaml(#[from] YamlError),
+    /// Differs from etcd, which starts an empty store with its defaults.
+    #[error(
+        "the file is empty or has only comments, so it may be truncated: restore it, or write {{}} in it to use the defaults"
+    )]
+    Empty,
     #[error("expected keys with values, such as \"name: m1\", but found a list")]
     RootIsList,
     /// The field is the beginning of the text.
@@ -108,7 +113,7 @@ fn from_bytes(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Flags, FileErr
     reader.flags.file_text =
         Vec::from_iter(text.split(['\r', '\n']).filter_map(|line| line.split('#').next())).join("\n");
     match root {
-        Node::Null => {}
+        Node::Null => return Err(FileError::Empty),
         Node::Map(entries) => reader.read("", &entries)?,
         Node::List(_) => return Err(FileError::RootIsList),
         Node::Scalar(text) => return Err(FileError::RootIsText(shown_value("", &text).chars().take(40).collect())),
@@ -246,7 +251,7 @@ fn text(key: &str, value: &Node, kind: Kind) -> Result<Option<String>, FileError
 }
 
 /// Converts a whole number to decimal digits. It also accepts exponents, as in `1e9`.
-fn whole_number(text: &str) -> Option<String> {
+pub(super) fn whole_number(text: &str) -> Option<String> {
     if let Ok(number) = quorate_etcd::go::parse_int(text, 0) {
         return Some(number.to_string());
     }
@@ -316,6 +321,14 @@ mod tests {
                 "config file: ignoring unknown key peer-transport-security.x: [...]",
             ]
         );
+    }
+
+    #[test]
+    fn a_file_without_settings_is_refused_unless_it_follows_the_advice() {
+        for text in ["", "\n", "\u{feff}", "# The member's settings\n", "---\n", "null"] {
+            assert!(refusal(text).ends_with("or write {} in it to use the defaults"), "{text:?}");
+        }
+        assert_eq!(read("# The member's settings\n{}\n").0.given().count(), 0);
     }
 
     #[test]

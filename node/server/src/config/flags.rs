@@ -70,7 +70,7 @@ pub(super) struct Flags {
     pub(super) is_file: bool,
     /// The text of that file without its comments, including the keys that were ignored.
     pub(super) file_text: String,
-    /// The settings that ask for protection, but were not read.
+    /// The settings that may ask for protection, but were not read.
     pub(super) skipped: Vec<Skipped>,
 }
 
@@ -121,8 +121,10 @@ impl Flags {
     }
 
     /// Notes that the setting `name` was not read. `source` describes it in an error message.
+    ///
+    /// A default asks for nothing, because templates list all keys and variables with their defaults.
     pub(super) fn skip(&mut self, name: &str, value: &str, source: String) {
-        self.skipped.extend(Skipped::new(name, value, source));
+        self.skipped.extend(Skipped::new(name, value, source).filter(|it| !it.is_default()));
     }
 
     /// Notes a flag that has become the `value` of the flag `name`, as happens after an unset shell variable.
@@ -135,7 +137,8 @@ impl Flags {
     /// Notes that a configuration file overrides the flags in `command_line`, and all variables.
     pub(super) fn skip_overridden(&mut self, command_line: Self, env: &BTreeMap<String, String>) {
         for (name, value) in &command_line.given {
-            self.skip(name, value, format!("--{name}, which the configuration file overrides,"));
+            let source = format!("--{name}, which the configuration file overrides,");
+            self.skipped.extend(Skipped::new(name, value, source));
         }
         self.skipped.extend(command_line.skipped);
         for (variable, value) in env {
@@ -267,7 +270,7 @@ impl Flags {
     }
 
     pub(super) fn differs_from_default(&self, name: &str) -> bool {
-        self.text(name) != find(name).expect("the flag is in the table").default
+        !find(name).expect("the flag is in the table").is_default(self.text(name))
     }
 
     pub(super) fn text(&self, name: &str) -> &str {

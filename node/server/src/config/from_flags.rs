@@ -15,8 +15,8 @@ use quorate_system::fd_limits::ConnectionLimit;
 use super::addresses::{Advertising, Listening};
 use super::bootstrap::Bootstrap;
 use super::{
-    AuthToken, DefaultHost, HoldsMember, MemberConfig, MemoryBudget, MemoryLimit, MigrationFlags, QUOTA_BYTES_DEFAULT,
-    archive, flags, gates,
+    AuthToken, DefaultHost, MemberConfig, MemoryBudget, MemoryLimit, MigrationFlags, QUOTA_BYTES_DEFAULT, archive,
+    flags, gates,
 };
 use crate::auth::JwtOptions;
 use crate::http::{BrowserAccess, DebugPages, HttpOptions};
@@ -34,23 +34,18 @@ impl MemberConfig {
     /// Checks the flags in a fixed order, and returns the first error.
     pub(super) fn from_flags(
         flags: &flags::Flags,
-        holds_member: HoldsMember,
+        has_data: bool,
         default_host: DefaultHost,
     ) -> Result<Self, ConfigError> {
         gates::check_dependencies(flags.text("feature-gates"))
             .map_err(|error| ConfigError::invalid(error.to_string()))?;
         let name = flags.text("name").to_owned();
-        let data_dir = match flags.text("data-dir") {
-            "" => PathBuf::from(format!("{name}.etcd")),
-            dir => PathBuf::from(dir),
-        };
+        let (data_dir, wal_dir) = directories(flags);
         let listening = Listening::from_flags(flags)?;
         let (heartbeat_ms, election_ms) = (flags.uint("heartbeat-interval"), flags.uint("election-timeout"));
         check_timing(heartbeat_ms, election_ms)?;
         let mut warnings = Vec::new();
         let advertising = Advertising::from_flags(flags, &listening, default_host, &mut warnings);
-        let wal_dir = Some(PathBuf::from(flags.text("wal-dir"))).filter(|path| path != Path::new(""));
-        let has_data = || holds_member(&data_dir, wal_dir.as_deref());
         let bootstrap = Bootstrap::from_flags(flags, &name, &advertising.peer_urls, has_data)?;
         let log_level = level(flags.text("log-level"))?;
         let (client_tls, peer_tls) = listening.tls(flags, &data_dir)?;
@@ -100,7 +95,7 @@ impl MemberConfig {
             )?,
             scrub_interval: zero_as(flags.duration("corrupt-check-time"), SCRUB_INTERVAL),
             limits: limits(flags),
-            auth_token: auth_token(flags)?,
+            auth_token: auth_token(flags, &mut warnings)?,
             auth_token_ttl: Duration::from_secs(zero_as(flags.uint("auth-token-ttl"), AUTH_TOKEN_TTL)),
             bcrypt_cost: bcrypt_cost(flags.uint("bcrypt-cost"))?,
             progress_interval: progress_interval(flags.duration("watch-progress-notify-interval")),
@@ -131,6 +126,15 @@ impl MemberConfig {
             warnings,
         })
     }
+}
+
+/// Returns the data directory, and the directory of the write-ahead log if it is outside.
+pub(super) fn directories(flags: &flags::Flags) -> (PathBuf, Option<PathBuf>) {
+    let data_dir = match flags.text("data-dir") {
+        "" => PathBuf::from(format!("{}.etcd", flags.text("name"))),
+        dir => PathBuf::from(dir),
+    };
+    (data_dir, Some(PathBuf::from(flags.text("wal-dir"))).filter(|path| path != Path::new("")))
 }
 
 /// The upper limit of `--max-request-bytes`. A request can grow 2.5 times when it is encoded as a log entry (the worst
@@ -164,22 +168,39 @@ fn limits(flags: &flags::Flags) -> Limits {
     }
 }
 
-fn auth_token(flags: &flags::Flags) -> Result<AuthToken, ConfigError> {
-    match flags.text("auth-token") {
+fn auth_token(flags: &flags::Flags, warnings: &mut Vec<String>) -> Result<AuthToken, ConfigError> {
+    let (token, ttl) = (parse_auth_token(flags.text("auth-token"))?, flags.uint("auth-token-ttl"));
+    if let AuthToken::Jwt(options) = &token {
+        if ![0, AUTH_TOKEN_TTL].contains(&ttl) && ttl < options.ttl.as_secs() {
+            let text = format!("--auth-token-ttl does not limit a JWT: set ttl={ttl}s in --auth-token");
+            return Err(ConfigError::invalid(text));
+        }
+        warnings
+            .extend(options.unknown.iter().map(|name| format!("ignoring the unknown option {name:?} of --auth-token")));
+    }
+    Ok(token)
+}
+
+fn parse_auth_token(text: &str) -> Result<AuthToken, ConfigError> {
+    match text {
         "" => Ok(AuthToken::None),
         "simple" => Ok(AuthToken::Simple),
         other => {
             let options =
                 other.strip_prefix("jwt,").ok_or_else(|| ConfigError::invalid("auth: invalid auth options"))?;
             let options = JwtOptions::parse(options, |text| flags::parse_duration(text).ok());
-            let (options, ttl) = (options.map_err(ConfigError::invalid)?, flags.uint("auth-token-ttl"));
-            if ![0, AUTH_TOKEN_TTL].contains(&ttl) && ttl < options.ttl.as_secs() {
-                let text = format!("--auth-token-ttl does not limit a JWT: add ttl={ttl}s to --auth-token instead");
-                return Err(ConfigError::invalid(text));
-            }
-            Ok(AuthToken::Jwt(options))
+            options.map(AuthToken::Jwt).map_err(ConfigError::invalid)
         }
     }
+}
+
+/// Returns how long a token lasts with these values of `--auth-token` and `--auth-token-ttl`, or `None` if `token` is invalid.
+pub(super) fn token_lifetime(token: &str, ttl: u64) -> Option<Duration> {
+    Some(match parse_auth_token(token).ok()? {
+        AuthToken::None => Duration::ZERO,
+        AuthToken::Simple => Duration::from_secs(zero_as(ttl, AUTH_TOKEN_TTL)),
+        AuthToken::Jwt(options) => options.ttl,
+    })
 }
 
 fn bcrypt_cost(cost: u64) -> Result<u32, ConfigError> {

@@ -1,6 +1,5 @@
 //! Reads and validates the TLS flags of the client port and the peer port.
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use quorate_etcd::config_error::ConfigError;
@@ -10,6 +9,7 @@ use quorate_tls::{
 };
 
 use super::MemberConfig;
+use super::addresses::is_exposed;
 use super::flags::Flags;
 
 /// The TLS settings of the client port or the peer port.
@@ -230,6 +230,11 @@ impl<'a> Side<'a> {
         self.urls.iter().any(|url| url.is_secure())
     }
 
+    /// Returns whether this is the peer port of a member that no other machine can reach, and that uses no TLS.
+    fn is_unused_peer_port(&self) -> bool {
+        self.tls.options.is_for_peers && !self.urls.iter().any(|url| url.is_secure() || is_exposed(url))
+    }
+
     /// Returns the reason why the certificates of the other side would not be checked as the flags ask, if there is one.
     fn unverified(&self) -> Option<String> {
         let Self { tls: Tls { files, options, endpoint, .. }, prefix, .. } = self;
@@ -262,41 +267,55 @@ impl<'a> Side<'a> {
     /// Returns the reason why a URL without TLS defeats the flags, if one does.
     fn unencrypted(&self) -> Option<String> {
         let Self { tls, prefix, .. } = self;
-        let mut plain = self.urls.iter().filter(|url| !url.is_secure());
         if tls.verifies_clients() {
             // Beside a URL with TLS, one for this machine alone is a deliberate exception.
-            let url = plain.find(|url| !self.has_secure_url() || !is_local(url))?;
+            let url = self.urls.iter().find(|url| !self.has_secure_url() || is_exposed(url))?;
             return Some(format!("--{prefix}trusted-ca-file requires certificates, but {url} would serve anybody"));
         }
         let flag = if tls.self_signed.is_some() { "auto-tls" } else { "cert-file" };
         let is_unused = !tls.is_empty() && !self.has_secure_url() && !self.has_secure_metrics;
-        plain.next().filter(|_| is_unused).map(|url| format!("--{prefix}{flag} is set, but {url} would not use TLS"))
+        self.exposed_url()
+            .filter(|_| is_unused)
+            .map(|url| format!("--{prefix}{flag} is set, but {url} would not use TLS"))
     }
-}
 
-/// Returns whether only programs on this machine can connect to `url`.
-fn is_local(url: &Url) -> bool {
-    match url.address() {
-        Address::Tcp { host, .. } => host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()),
-        Address::Unix(_) => true,
+    fn exposed_url(&self) -> Option<&Url> {
+        self.urls.iter().copied().find(|url| is_exposed(url))
+    }
+
+    /// Returns the refusal of this side's URLs for `reason`.
+    fn refuse_urls(&self, reason: &str) -> ConfigError {
+        let prefix = self.prefix;
+        let files = if self.tls.is_empty() {
+            format!(" with --{prefix}cert-file and --{prefix}key-file")
+        } else {
+            String::new()
+        };
+        ConfigError::invalid(format!(
+            "{reason}: listen on https URLs{files}, or pass --allow-plaintext-urls if you mean it"
+        ))
     }
 }
 
 /// Refuses TLS flags that would not protect the member.
 pub(super) fn check(config: &MemberConfig, flags: &Flags) -> Result<(), ConfigError> {
-    let sides = Side::both(config);
+    let sides = Vec::from_iter(Side::both(config).into_iter().filter(|side| !side.is_unused_peer_port()));
     if let Some(reason) = sides.iter().find_map(Side::unverified) {
         return Err(ConfigError::invalid(reason));
     }
-    let has_tls = sides.iter().any(|side| side.has_secure_url() || side.has_secure_metrics);
-    let unused_version = (!has_tls && config.client_tls.options.min == TlsVersion::Tls13)
-        .then(|| "--tls-min-version is set, but no URL uses TLS".to_owned());
-    match sides.iter().find_map(Side::unencrypted).or(unused_version) {
-        Some(reason) if !flags.bool("allow-plaintext-urls") => Err(ConfigError::invalid(format!(
-            "{reason}: listen on https URLs, or pass --allow-plaintext-urls if you mean it"
-        ))),
-        _ => Ok(()),
+    if flags.bool("allow-plaintext-urls") {
+        return Ok(());
     }
+    let has_tls = sides.iter().any(|side| side.has_secure_url() || side.has_secure_metrics);
+    for side in &sides {
+        if let Some(reason) = side.unencrypted() {
+            return Err(side.refuse_urls(&reason));
+        }
+        if !has_tls && side.tls.options.min == TlsVersion::Tls13 && side.exposed_url().is_some() {
+            return Err(side.refuse_urls("--tls-min-version is set, but no URL uses TLS"));
+        }
+    }
+    Ok(())
 }
 
 /// Returns warnings about TLS flags that have no effect in this configuration.

@@ -10,7 +10,7 @@ use quorate_tls::{
 };
 
 use super::members::{Advertised, Registry};
-use crate::config::MemoryBudget;
+use crate::config::{MemoryBudget, is_loopback};
 use crate::listener::{Security, Tuning};
 use crate::proxy::StartError;
 use crate::proxy::connection::Dial;
@@ -141,7 +141,7 @@ fn acceptor(flags: &Args, warnings: &mut Vec<String>) -> Result<Option<Acceptor>
     let mut files = files(flags, ["cert-file", "key-file", "trusted-ca-file"]);
     if files == Files::default() {
         if !flags.bool("auto-tls") {
-            if min == TlsVersion::Tls13 {
+            if min == TlsVersion::Tls13 && !is_loopback(listen_host(flags)) {
                 return Err(StartError::new("--tls-min-version needs --cert-file and --key-file, or --auto-tls"));
             }
             return Ok(None);
@@ -155,9 +155,12 @@ fn acceptor(flags: &Args, warnings: &mut Vec<String>) -> Result<Option<Acceptor>
 fn self_signed_files(flags: &Args) -> Result<Files, StartError> {
     let years = flags.uint("self-signed-cert-validity");
     let directory = PathBuf::from(flags.string("data-dir")).join("fixtures/proxy");
+    self_signed(&directory, &[listen_host(flags).to_owned()], years).map_err(|error| StartError::new(error.to_string()))
+}
+
+fn listen_host(flags: &Args) -> &str {
     let address = flags.string("listen-addr");
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']).to_owned();
-    self_signed(&directory, &[host], years).map_err(|error| StartError::new(error.to_string()))
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
 /// Parses `--metrics-addr` into a listen address and its TLS settings. Returns `None` if the flag is empty.
