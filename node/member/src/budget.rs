@@ -72,6 +72,8 @@ pub struct Limits {
     pub waiters_max: usize,
     /// A client is stalled if it reads almost nothing for this long.
     pub stall_timeout: Duration,
+    /// A client that is sending a large request may pause for this much longer.
+    pub request_grace: Duration,
     /// A call is refused if it keeps the other calls in its lane waiting for this long.
     pub block_timeout: Duration,
     /// A connection is evicted if its paused streams keep other streams waiting for this long.
@@ -91,6 +93,7 @@ impl Limits {
             free_bytes_max: 128 << 20,
             waiters_max: 1 << 16,
             stall_timeout: Duration::from_secs(3),
+            request_grace: Duration::ZERO,
             block_timeout: Duration::from_secs(10),
             starve_timeout: Duration::from_secs(30),
         }
@@ -351,7 +354,7 @@ impl Budget {
     pub fn tick(&self, now: Instant) {
         let limits = self.limits();
         let evicted: Vec<Client> = self.with(|State { pools, decisions, .. }| {
-            let stalled: Vec<_> = pools.iter_mut().flat_map(|pool| pool.stalled(now, limits.stall_timeout)).collect();
+            let stalled: Vec<_> = pools.iter_mut().flat_map(|pool| pool.stalled(now, limits)).collect();
             let mut evicted = Vec::new();
             for lane in [Lane::Requests, Lane::Replies, Lane::LargeReplies] {
                 let mut idle = pools[lane as usize].paused(now, limits.starve_timeout);

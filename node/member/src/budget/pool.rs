@@ -16,7 +16,7 @@ use std::time::Duration;
 use quorate_core::Instant;
 
 use super::client::Kind;
-use super::{Client, Lane, Usage, most_of};
+use super::{Client, Lane, Limits, Usage, most_of};
 
 /// A client that transfers this many bytes is making progress, even if it has not finished a reply.
 const PROGRESS_BYTES: u64 = 64 << 10;
@@ -175,8 +175,10 @@ impl Pool {
         }
     }
 
-    /// Returns the clients that have exposed charges, and have made no progress for `timeout`.
-    pub(super) fn stalled(&mut self, now: Instant, timeout: Duration) -> Vec<Client> {
+    /// Returns the clients that have exposed charges, and have made no progress for [`Limits::stall_timeout`].
+    pub(super) fn stalled(&mut self, now: Instant, limits: &Limits) -> Vec<Client> {
+        let grace = if self.lane == Lane::Requests { limits.request_grace } else { Duration::ZERO };
+        let timeout = limits.stall_timeout + grace;
         let mut stalled = Vec::new();
         for (client, account) in self.accounts.iter_mut().filter(|(_, account)| account.exposed > 0) {
             // Sending more requests is no progress for a client that must read its replies.

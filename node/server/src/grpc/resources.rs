@@ -33,7 +33,12 @@ pub(crate) struct Resources {
 
 impl Resources {
     pub(crate) fn new(budget_bytes: u64) -> Self {
-        Self::with_limits(Limits::scaled(budget_bytes, |full_bytes| Memory::of_process().scale(full_bytes)))
+        Self::with_limits(Self::limits(budget_bytes))
+    }
+
+    /// Returns the limits for a budget of `budget_bytes` in this process.
+    pub(crate) fn limits(budget_bytes: u64) -> Limits {
+        Limits::scaled(budget_bytes, |full_bytes| Memory::of_process().scale(full_bytes))
     }
 
     pub(crate) fn with_limits(limits: Limits) -> Self {

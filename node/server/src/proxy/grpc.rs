@@ -26,6 +26,7 @@ use axum::routing::post;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
 use quorate_etcd::pflag::Args;
+use quorate_member::budget::Limits;
 use quorate_member::proxy::cache::Cache;
 use quorate_member::proxy::namespace::Namespace;
 use quorate_member::proxy::watch::Config;
@@ -53,6 +54,10 @@ use crate::telemetry::metrics::certificates::{Certificates, Source};
 
 pub(super) const COMMAND: Command =
     Command { name: "grpc-proxy", about: "grpc proxy", groups: GRPC_PROXY, start: |flags| Box::pin(start(flags)) };
+
+/// Lets a client pause in the middle of a large request for longer than on a member, because a proxy's clients are often far
+/// away. The whole pause must stay below [`Limits::block_timeout`], or the waiting calls would be refused first.
+const REQUEST_GRACE: Duration = Duration::from_secs(4);
 
 /// The state shared by all request handlers.
 struct Proxy {
@@ -92,7 +97,10 @@ impl Proxy {
             keep_alives: KeepAlives::default(),
             metrics: Metrics::new(),
             certificates: Certificates::default(),
-            resources: Resources::new(options.budget_bytes),
+            resources: Resources::with_limits(Limits {
+                request_grace: REQUEST_GRACE,
+                ..Resources::limits(options.budget_bytes)
+            }),
             advertised: options.advertised.clone(),
             send_bytes_max: options.send_bytes_max,
             recv_bytes_max: options.recv_bytes_max,
