@@ -39,6 +39,7 @@ fn refresh(server: &Server) {
     metrics.proposals_applied.set(signed(state.status.applied.0));
     metrics.revision.set(state.view.revision().0);
     metrics.compact_revision.set(state.view.compacted().0);
+    metrics.restored_revision.set(state.view.restore().revision().map_or(0, |revision| revision.0));
     metrics.auth_revision.set(signed(state.view.auth().revision().0));
     if !state.view.is_unloaded() {
         metrics.keys.set(signed(state.view.keys()));

@@ -201,6 +201,8 @@ metrics! {
     revision: gauge("etcd_debugging_mvcc_current_revision"),
     /// Revision of the last compaction, or -1 before the first.
     compact_revision: gauge("etcd_debugging_mvcc_compact_revision"),
+    /// Revision at which the latest online restore replaced the data, or 0.
+    restored_revision: gauge("quorate_restored_revision"),
     /// Current revision of users and roles.
     auth_revision: gauge("etcd_debugging_auth_revision"),
     /// Number of keys in the store.
