@@ -64,6 +64,17 @@ export function press(page, name) {
   return topmost.getByRole('button', { name, exact: true }).click();
 }
 
+/** Follows a link of the navigation bar. */
+export function go(page, name) {
+  return page.getByRole('link', { name, exact: true }).click();
+}
+
+/** Saves a screenshot, if the user has named a directory for them. */
+export async function screenshot(page, name) {
+  const directory = process.env.CONSOLE_SCREENSHOTS;
+  if (directory) await page.screenshot({ path: join(directory, `${name}.png`), fullPage: true });
+}
+
 /** Submits the login form. */
 export async function logIn(page, user, password) {
   await page.getByLabel('User', { exact: true }).fill(user);

@@ -1,10 +1,9 @@
 // Tests that an edit is exact, that Review shows it, and that no draft or write gets lost.
 
 import assert from 'node:assert/strict';
-import { join } from 'node:path';
 import { after, test } from 'node:test';
 
-import { checkAccessibility, launch, logIn, press, see, visit } from './browser.js';
+import { checkAccessibility, launch, logIn, press, screenshot, see, visit } from './browser.js';
 import { base64, enableAuth, eventually, freeUrls, startCluster } from './servers.js';
 
 const [browser, cluster] = await Promise.all([launch(), startCluster(['solo'], () => ['--unsafe-no-fsync'])]);
@@ -41,11 +40,6 @@ async function marks(page) {
   await diff.locator('.gutter').first().waitFor();
   const describe = (all) => all.map((it) => (it.closest('.bad') ? '-' : '+') + it.textContent);
   return diff.locator('mark').evaluateAll(describe);
-}
-
-async function screenshot(page, name) {
-  const directory = process.env.CONSOLE_SCREENSHOTS;
-  if (directory) await page.screenshot({ path: join(directory, `${name}.png`) });
 }
 
 /** Lets the next transaction reach the member, and replaces its reply by calling `lose` with the route. */

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { after, test } from 'node:test';
 
-import { checkAccessibility, launch, logIn, press, see, visit } from './browser.js';
+import { checkAccessibility, launch, logIn, press, screenshot, see, visit } from './browser.js';
 import { base64, eventually, startCluster } from './servers.js';
 
 const [browser, cluster] = await Promise.all([launch(), startCluster(['solo'], () => ['--unsafe-no-fsync'])]);
@@ -100,6 +100,29 @@ test('a key is created and deleted by keyboard, each after a confirmation', asyn
   });
 });
 
+test('New key says so if the key already exists', async () => {
+  await member.put('taken/a', 'theirs');
+  await keys({ prefix: 'taken/' }, async (page) => {
+    await press(page, 'New key');
+    await page.keyboard.type('a');
+    await page.locator('textarea').fill('mine');
+    await press(page, 'Review');
+    await see(page, 'dialog', /Replace the existing key\?A key with this name already exists, at v1/);
+    await screenshot(page, 'taken');
+    await press(page, 'Back');
+
+    await page.locator('dialog').getByLabel('Key', { exact: true }).fill('taken/b');
+    await press(page, 'Review');
+    await see(page, 'dialog', 'Create this key?');
+    await member.put('taken/b', 'theirs');
+    await press(page, 'Create');
+    await see(page, 'dialog', /Replace the existing key\?A key with this name already exists/);
+    await press(page, 'Replace');
+    await see(page, '.versions', 'v2');
+    assert.deepEqual([await stored('taken/a'), await stored('taken/b')], ['theirs', 'mine']);
+  });
+});
+
 test('an edit keeps the lease, and does not overwrite a concurrent change', async () => {
   const lease = '9223372036854775783';
   await member.call('lease/grant', { ID: lease, TTL: 900 });
@@ -157,7 +180,9 @@ test('a page of a large store reads a bounded number of keys', async (t) => {
       await action();
       await see(page, '.listing footer', position);
       t.diagnostic(`${name} of ${pretty(count)} keys: ${Date.now() - began} ms, ${ranges.length} requests`);
-      assert.ok(ranges.length <= 51 && ranges.every((range) => range.keys_only && range.limit <= 51));
+      assert.ok(
+        ranges.length <= 51 && ranges.every((range) => range.count_only || (range.keys_only && range.limit <= 51)),
+      );
     };
     await page.getByRole('searchbox').fill('many/');
     const all = `of ${pretty(count + 1)} keys`;

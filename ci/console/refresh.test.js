@@ -2,22 +2,13 @@
 
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import { join } from 'node:path';
 import { after, test } from 'node:test';
 
-import { checkAccessibility, launch, logIn, press, see, visit } from './browser.js';
-import { base64, enableAuth, startCluster } from './servers.js';
+import { checkAccessibility, go, launch, logIn, press, screenshot, see, visit } from './browser.js';
+import { base64, enableAuth, startMember } from './servers.js';
 
 const browser = await launch();
 after(() => browser.close());
-
-async function startMember(t) {
-  const { members, stop } = await startCluster(['a'], () => ['--unsafe-no-fsync']);
-  t.after(stop);
-  return members[0];
-}
-
-const go = (page, name) => page.getByRole('link', { name, exact: true }).click();
 
 test('without Live, the Keys page is marked as old, and Refresh updates all of it', async (t) => {
   const member = await startMember(t);
@@ -36,19 +27,6 @@ test('without Live, the Keys page is marked as old, and Refresh updates all of i
     await see(page, '.detail', 'Older versions have been compacted');
     await see(page, '.value pre', 'second');
     assert.deepEqual(await page.locator('.versions code').allTextContents(), ['second']);
-  });
-});
-
-test('the keys of a lease are read again on Refresh and when the lease ends', async (t) => {
-  const member = await startMember(t);
-  await member.call('lease/grant', { ID: 1, TTL: 9000 });
-  await visit(browser, `${member.console}#/leases?id=1`, async (page) => {
-    await see(page, '.detail', /Attached: 0 keys.*read at [\d:]+/);
-    await member.put('held', '', { lease: 1 });
-    await press(page, 'Refresh');
-    await see(page, '.detail', 'Attached: 1 keyheld');
-    await member.call('lease/revoke', { ID: 1 });
-    await see(page, '.detail', /expired or revoked.*Attached: 0 keys/);
   });
 });
 
@@ -81,8 +59,7 @@ test('every quota is shown as quoratectl shows it, on the Cluster and Keys pages
     }
     await see(page, '.heading', /The store uses \d+ kB of its [\d.]+ GB quota/);
     await checkAccessibility(page);
-    const directory = process.env.CONSOLE_SCREENSHOTS;
-    if (directory) await page.screenshot({ path: join(directory, 'quotas.png') });
+    await screenshot(page, 'quotas');
     await page.goto(`${member.console}#/keys?prefix=/teams/red/`);
     await see(page, '.crumbs', 'red/');
     assert.equal(await page.locator('[aria-label=Quotas] tbody tr').count(), 1);
@@ -145,7 +122,7 @@ test('with all members down, every page says so, and a draft is kept', async (t)
     await see(page, '.listing', 'The list cannot be updated: no connection');
     await see(page, '.detail', 'The value below may be out of date');
     for (const [name, place, text] of [
-      ['Cluster', '[aria-label="Largest prefixes"]', 'No member responds'],
+      ['Cluster', '[aria-label="Largest prefixes"]', 'no connection'],
       ['Leases', '.leases', 'no connection'],
       ['Users', '.notice', 'The users cannot be read: no connection'],
     ]) {

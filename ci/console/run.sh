@@ -55,7 +55,7 @@ with_server() {
 
 browser_tests() {
   local file status=0
-  for file in keys values editing refresh cluster findings leases playground; do
+  for file in keys values editing refresh following partition cluster findings leases playground; do
     with_server --test-reporter=spec --test-name-pattern="${1:-.}" "$tools/$file.test.js" || status=1
   done
   return "$status"

@@ -28,6 +28,9 @@ async function kill(child) {
   if (children.has(child) && child.kill('SIGKILL')) await once(child, 'exit');
 }
 
+/** Returns the path of a file or a directory that does not exist yet, and is deleted when the tests end. */
+export const temporaryPath = (name) => join(mkdtempSync(join(directory, 'files-')), name);
+
 export const base64 = (data) => Buffer.from(data).toString('base64');
 
 /** Retries `attempt` until it returns a true value, and returns that value. */
@@ -119,9 +122,16 @@ export async function startCluster(names, flags = () => []) {
   return { members, stop: () => Promise.all(members.map((member) => member.kill())) };
 }
 
+/** Starts a cluster of one member, which stops after the test `t`. */
+export async function startMember(t) {
+  const { members, stop } = await startCluster(['a'], () => ['--unsafe-no-fsync']);
+  t.after(stop);
+  return members[0];
+}
+
 /** Starts `quorate dev`. */
-export async function startDev() {
-  const child = run(['dev', '--port=0'], 'pipe');
+export async function startDev(...flags) {
+  const child = run(['dev', '--port=0', ...flags], 'pipe');
   for await (const line of createInterface({ input: child.stdout })) {
     const page = line.match(/^ *Console +(\S+)$/)?.[1];
     if (!page) continue;

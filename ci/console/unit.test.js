@@ -77,10 +77,15 @@ test('the leader is the one of the highest term, and only while it responds', ()
   assert.deepEqual([orphaned.leader, orphaned.health.label], [undefined, 'No leader']);
 });
 
-test('a cluster that awaits a restore is not shown as healthy', () => {
-  const status = { header: { member_id: '1' }, leader: '1', errors: ['the cluster awaits a restore'] };
-  const { health } = summarize([{ id: '1', name: 'm1', bases: [''], probe: { status } }]);
-  assert.deepEqual([health.tone, health.label], ['bad', 'Awaits a restore']);
+test('a cluster that awaits a restore, or is paused for one, is not shown as healthy', () => {
+  for (const [error, expected] of [
+    ['the cluster awaits a restore', ['bad', 'Awaits a restore']],
+    ['the cluster is paused for a restore', ['warn', 'Restoring']],
+  ]) {
+    const status = { header: { member_id: '1' }, leader: '1', errors: [error] };
+    const { health } = summarize([{ id: '1', name: 'm1', bases: [''], probe: { status } }]);
+    assert.deepEqual([health.tone, health.label], expected);
+  }
 });
 
 test('a process that stops responding is not shown as starting', () => {

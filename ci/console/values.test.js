@@ -5,7 +5,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 
-import { checkAccessibility, launch, logIn, press, see, visit } from './browser.js';
+import { checkAccessibility, launch, logIn, press, screenshot, see, visit } from './browser.js';
 import { base64, enableAuth, startCluster } from './servers.js';
 
 const [browser, cluster] = await Promise.all([launch(), startCluster(['solo'], () => ['--unsafe-no-fsync'])]);
@@ -31,8 +31,7 @@ for (const [device, viewport] of Object.entries({
       const check = async (name) => {
         assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), viewport.width);
         await checkAccessibility(page);
-        const directory = process.env.CONSOLE_SCREENSHOTS;
-        if (directory) await page.screenshot({ path: join(directory, `${name}-${device}.png`), fullPage: true });
+        await screenshot(page, `${name}-${device}`);
       };
       await see(page, '.value .title', 'Deployment shop/web');
       await see(page, '.value pre', 'image: registry.example/web:1.4');

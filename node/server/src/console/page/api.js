@@ -20,9 +20,6 @@ export const Code = {
 /** The URL of the server that serves the page, without the final slash. It has a path only behind a reverse proxy. */
 export const ROOT = new URL('..', location.href).href.slice(0, -1);
 
-/** Reads are serializable only while the page says that it shows one member's view. */
-export const reads = { areLocal: false };
-
 /** A call that the server refused or did not answer. */
 export class ApiError extends Error {
   /**

@@ -66,7 +66,7 @@ export function clusterView(monitor, signal) {
     patch(members, cluster ? memberTable(cluster) : card('Members', false, empty('The members are not known yet')));
     charts.forEach((chart) => chart.update(monitor.points));
   }, signal);
-  const [findings, quotas, usage] = [findingsCard(monitor, signal), quotaCard(signal), usageCard(monitor, signal)];
+  const [findings, quotas, usage] = [findingsCard(monitor, signal), quotaCard(signal), usageCard(signal)];
   const refresh = () => [findings, quotas, usage].forEach((it) => it.reload());
   const heading = h('div', { class: 'heading' }, h('h1', {}, 'Cluster'), subtitle, button('Refresh', refresh));
   const chartRow = h(

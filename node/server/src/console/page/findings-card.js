@@ -26,6 +26,8 @@ export function findingsCard(monitor, signal) {
   let members = [];
   /** @type {Diagnosis | undefined} */
   let diagnosis;
+  /** The state of the cluster that `diagnosis` describes. */
+  let diagnosedState = '';
   let [problem, checkedState, checkedTime, isChecking] = ['', '', 0, false];
 
   /** Returns a text that changes whenever the findings probably do. */
@@ -44,15 +46,20 @@ export function findingsCard(monitor, signal) {
     } catch (error) {
       [diagnosis, problem] = [undefined, ApiError.from(error).message];
     }
-    [isChecking, checkedTime] = [false, Date.now()];
+    [isChecking, checkedTime, diagnosedState] = [false, Date.now(), checkedState];
     render();
   }
 
   function render() {
     const { findings = [], unchecked = [], notes = [] } = diagnosis ?? {};
+    const isOld = state() !== diagnosedState;
     patch(
       tools,
-      h('span', { role: 'status' }, diagnosis && verdict(diagnosis)),
+      h(
+        'span',
+        { role: 'status' },
+        diagnosis && (isOld ? badge({ label: 'May be old', tone: 'warn' }) : verdict(diagnosis)),
+      ),
       h('span', { class: 'muted' }, isChecking || !checkedTime ? 'Checking…' : `Checked at ${clock(checkedTime)}`),
       button('Check again', check, { unavailable: isChecking }),
     );
@@ -70,8 +77,8 @@ export function findingsCard(monitor, signal) {
     );
   }
 
-  render();
   monitor.subscribe(() => {
+    render();
     const pause = state() === checkedState ? INTERVAL_MS : PAUSE_MS;
     if (monitor.cluster && !isChecking && Date.now() - checkedTime >= pause) void check();
   }, signal);

@@ -1,22 +1,24 @@
 // The panel that shows one key with its value, its lease and its history.
 
 import { ApiError, call } from './api.js';
-import { repeat } from './async.js';
 import { escapeKey } from './bytes.js';
 import { h, patch } from './dom.js';
+import { Follower } from './follower.js';
 import { hexId, integer, size } from './format.js';
 import { deleteKey } from './key-dialogs.js';
-import { KeyHistory, readKey } from './key-history.js';
+import { KeyHistory, hasRevision, readKey, readReply } from './key-history.js';
 import { createValueView } from './value-view.js';
 import { badge, button, empty, icon, notice, toast } from './widgets.js';
 
 /** @import {Child} from './dom.js' */
-/** @import {Bytes, KeyValue, Replies} from './types.js' */
+/** @import {Bytes, KeyValue, Replies, WatchEvent} from './types.js' */
+
+const INTERVAL_MS = 1000;
 
 /**
  * @param {Bytes} key
  * @param {object} page
- * @param {() => boolean} page.isLive
+ * @param {() => boolean} page.isPaused
  * @param {() => boolean} page.mayWrite
  * @param {(kv: KeyValue) => unknown} page.edit
  * @param {() => void} page.written
@@ -30,30 +32,50 @@ export function keyDetail(key, page, signal) {
   let older;
   /** @type {Replies['lease/timetolive'] | undefined} */
   let lease;
-  let problem = '';
+  /** @type {bigint | undefined} The store's revision when `current` was last read. */
+  let readRevision;
+  let mustDiscard = false;
   /** Runs the updates of this panel one after another. */
   let queue = Promise.resolve();
   const [history, value] = [new KeyHistory(key, signal), createValueView(signal)];
   const [actions, facts, versions] = [h('div', { class: 'actions' }), h('div'), h('div')];
 
-  /** @param {() => Promise<unknown>} task */
+  const follower = new Follower(
+    {
+      read: (cancelled) => run(() => refresh(cancelled)).then(() => current),
+      render,
+      intervalMs: INTERVAL_MS,
+      restFactor: 1,
+      isPaused: page.isPaused,
+    },
+    signal,
+  );
+
+  /** @param {() => Promise<void>} task */
   function run(task) {
-    const report = (/** @type {unknown} */ error) => void (problem = ApiError.from(error).message);
-    return (queue = queue
-      .then(task)
-      .then(() => void (problem = ''), report)
-      .then(render));
+    const result = queue.then(task);
+    queue = result.catch(() => undefined);
+    return result;
   }
 
-  async function refresh() {
+  /** @param {AbortSignal} cancelled */
+  async function refresh(cancelled) {
     // Polling without the value stays cheap for a large value, and for a key that changes all the time.
-    if (!current || (await readKey(key, { keysOnly: true, signal }))?.mod_revision !== current.mod_revision) {
-      current = (await readKey(key, { signal })) ?? null;
+    const keysOnly = !!current;
+    const { header, kvs } = await readReply(key, { keysOnly, signal: cancelled });
+    // After a restore, a key can have the same revision as before, but another value, lease or history.
+    const oldest = history.oldestRevision ?? readRevision;
+    if (oldest && !(await hasRevision(key, oldest, cancelled))) mustDiscard = true;
+    if (mustDiscard || kvs?.[0].mod_revision !== current?.mod_revision || current === undefined) {
+      current = (keysOnly ? await readKey(key, { signal: cancelled }) : kvs?.[0]) ?? null;
+      if (mustDiscard) history.clear();
+      mustDiscard = false;
       render();
     }
+    readRevision = BigInt(header.revision ?? 0);
     await history.update(current);
     // This call needs the leader, so its failure must not hide the key.
-    const options = { signal, timeout: 1500 };
+    const options = { signal: cancelled, timeout: 1500 };
     lease = current?.lease
       ? await call('lease/timetolive', { ID: current.lease }, options).catch(() => undefined)
       : undefined;
@@ -64,12 +86,24 @@ export function keyDetail(key, page, signal) {
     if (await deleteKey(key, kv)) page.written();
   }
 
-  /** Reads the history again too, because a compaction may have removed some of its versions. */
+  /** Reads the value and the history again, even if they appear unchanged. */
   function reload() {
-    return run(async () => {
-      Object.assign(history, { versions: [], end: undefined });
-      await refresh();
-    });
+    mustDiscard = true;
+    return follower.reload();
+  }
+
+  async function showOlder() {
+    try {
+      await run(() => history.loadOlder());
+      render();
+    } catch (error) {
+      if (!signal.aborted) toast(`Older versions cannot be read: ${ApiError.from(error).message}.`, 'bad');
+    }
+  }
+
+  /** @param {WatchEvent[]} events */
+  function noteChanges(events) {
+    if (events.some(({ kv }) => atob(kv.key) === key)) history.hasChanged = true;
   }
 
   /** @param {bigint} revision */
@@ -123,7 +157,7 @@ export function keyDetail(key, page, signal) {
     };
     const note = history.end && notes[history.end];
     const unavailable = !!history.end && history.end !== 'timeout';
-    const more = button('Show older', () => run(() => history.loadOlder()), { unavailable });
+    const more = button('Show older', showOlder, { unavailable });
     return [
       h('h3', {}, 'History'),
       h('ul', { class: 'rows versions' }, items),
@@ -133,6 +167,9 @@ export function keyDetail(key, page, signal) {
 
   function render() {
     const [shown, kv] = [older ?? current ?? undefined, current];
+    const problem = follower.error?.message;
+    const isListed = history.versions.some((it) => String(it.revision) === older?.mod_revision);
+    const isGone = history.end === 'compacted' && !isListed;
     patch(
       actions,
       page.mayWrite() && [
@@ -148,7 +185,12 @@ export function keyDetail(key, page, signal) {
         {},
         problem &&
           notice('bad', `The key cannot be read: ${problem}.`, shown && ' The value below may be out of date.'),
-        older && notice('info', `This is an older version, from revision ${integer(older.mod_revision)}.`),
+        older &&
+          notice(
+            'info',
+            `This is an older version, from revision ${integer(older.mod_revision)}.`,
+            isGone && ' The store no longer has it.',
+          ),
       ),
       shown ? factList(shown) : !problem && empty(current === null ? 'This key does not exist' : 'Loading…'),
     );
@@ -158,15 +200,14 @@ export function keyDetail(key, page, signal) {
   }
 
   render();
-  void repeat(1000, signal, () => (current === undefined || page.isLive()) && run(refresh));
   const heading = h('h2', { tabindex: -1 }, h('code', {}, escapeKey(key)));
   const element = h(
     'section',
     { class: 'card detail', 'aria-label': 'Key' },
-    h('header', {}, heading, actions),
+    h('header', {}, heading, follower.mark, actions),
     facts,
     value.element,
     versions,
   );
-  return { element, focus: () => heading.focus(), render, reload, update: () => run(refresh) };
+  return { element, focus: () => heading.focus(), render, reload, noteChanges, update: () => follower.reload() };
 }

@@ -63,7 +63,7 @@ export async function editDraft(draft, pageSignal) {
   /** @param {State} state */
   function showNews(state) {
     news.hidden = false;
-    news.replaceChildren(notice('warn', describeChange(state), ' Your draft is kept.'));
+    news.replaceChildren(notice('warn', describeChange(state, !opened), ' Your draft is kept.'));
     if (typeof state !== 'object') return;
     theirs.show(state, []);
     news.append(theirs.element);
@@ -107,10 +107,12 @@ async function confirmPut(reviewed, { state, isConflict }, signal) {
   const { draft, value } = reviewed;
   const { key, opened, writer } = draft;
   const existing = typeof state === 'object' ? state : undefined;
+  const isTaken = !opened && !!existing;
   const put = { key: btoa(key), value, ignore_lease: !!existing?.lease };
   const [before, after] = [existing?.value, value].map((it) => size(preview(it).size));
   const content = [
-    isConflict && notice('warn', describeChange(state), writer.mayHaveWritten && ` ${EARLIER_ATTEMPT}`),
+    (isConflict || isTaken) &&
+      notice('warn', describeChange(state, !opened), writer.mayHaveWritten && ` ${EARLIER_ATTEMPT}`),
     summary([
       ['Key', escapeKey(key)],
       ['Size', existing ? `${before} → ${after}` : after],
@@ -137,9 +139,10 @@ async function confirmPut(reviewed, { state, isConflict }, signal) {
   };
   let [title, action] = ['Replace the value?', 'Replace'];
   if (state === 'absent') [title, action] = ['Create this key?', 'Create'];
+  else if (isTaken) title = 'Replace the existing key?';
   else if (isConflict) [title, action] = ['Overwrite the other change?', 'Overwrite'];
   if (signal.aborted) return false;
-  const options = { title, content, action, dismissal: 'Back', isWide: true, isDangerous: isConflict };
+  const options = { title, content, action, dismissal: 'Back', isWide: true, isDangerous: isConflict || isTaken };
   return (await showDialog({ ...options, submit })) && (changed ?? true);
 }
 
@@ -220,9 +223,13 @@ function nameOf(kv) {
   return versionName(kv.version, kv.mod_revision);
 }
 
-/** @param {State} state */
-function describeChange(state) {
+/**
+ * @param {State} state
+ * @param {boolean} isNew Whether the user has meant to create the key.
+ */
+function describeChange(state, isNew = false) {
   if (typeof state !== 'object') return 'The key has been deleted since you opened it.';
+  if (isNew) return `A key with this name already exists, at ${nameOf(state)}.`;
   return `The key has changed since you opened it, and is now at ${nameOf(state)}.`;
 }
 

@@ -1,25 +1,52 @@
 // Reads the versions of a key. The API has no call for that, so each version is read at the revision before the next.
 // Only a deletion must be searched for.
 
-import { ApiError, Code, call, reads } from './api.js';
+import { ApiError, Code, call } from './api.js';
 import { preview } from './bytes.js';
+import { contact } from './contact.js';
 import { findDeletion } from './deletions.js';
 
 /** @import {Bytes, KeyValue} from './types.js' */
 /** @typedef {{revision: bigint, version: bigint, size: number, text: string}} Version A deletion has version 0. */
 /** @typedef {'compacted' | 'first' | 'timeout' | undefined} End Why no older version was found. */
+/** @typedef {{revision?: bigint, keysOnly?: boolean, signal?: AbortSignal}} ReadOptions */
 
 const VERSIONS_PER_LOAD = 8;
 
 /**
  * Reads `key` at `revision`, or at the current revision if that is 0. Returns `undefined` if the key does not exist.
  * @param {Bytes} key
- * @param {{revision?: bigint, keysOnly?: boolean, signal?: AbortSignal}} options
+ * @param {ReadOptions} [options]
  */
-export async function readKey(key, { revision = 0n, keysOnly = false, signal } = {}) {
-  const serializable = reads.areLocal || revision > 0n;
+export async function readKey(key, options) {
+  return (await readReply(key, options)).kvs?.[0];
+}
+
+/**
+ * Reads `key` as {@link readKey} does, and returns the whole reply.
+ * @param {Bytes} key
+ * @param {ReadOptions} [options]
+ */
+export function readReply(key, { revision = 0n, keysOnly = false, signal } = {}) {
+  const serializable = contact.isIsolated || revision > 0n;
   const range = { key: btoa(key), revision: String(revision), keys_only: keysOnly, serializable };
-  return (await call('kv/range', range, { signal })).kvs?.[0];
+  return call('kv/range', range, { signal });
+}
+
+/**
+ * Returns whether the store still has `revision`. A compaction removes old revisions, and a restore removes all of them.
+ * @param {Bytes} key A key that the user may read.
+ * @param {bigint} revision
+ * @param {AbortSignal} signal
+ */
+export async function hasRevision(key, revision, signal) {
+  try {
+    await readReply(key, { revision, keysOnly: true, signal });
+    return true;
+  } catch (error) {
+    if (ApiError.from(error).code === Code.outOfRange) return false;
+    throw error;
+  }
 }
 
 /** The consecutive versions and deletions of a key, back from its current state. */
@@ -28,6 +55,8 @@ export class KeyHistory {
   versions = [];
   /** @type {End} */
   end;
+  /** Whether the key is known to have changed. A key that was put and deleted again looks unchanged to a read. */
+  hasChanged = false;
 
   /**
    * @param {Bytes} key
@@ -38,6 +67,17 @@ export class KeyHistory {
     this.signal = signal;
   }
 
+  /** The revision that the store must still have for all of `versions` to exist, unless any revision will do. */
+  get oldestRevision() {
+    const [oldest, next] = [this.versions.at(-1), this.versions.at(-2)];
+    if (oldest && !oldest.version) return oldest.revision;
+    return next && next.revision - 1n;
+  }
+
+  clear() {
+    [this.versions, this.end] = [[], undefined];
+  }
+
   /**
    * Adds the versions up to `current`. If the key has changed too often to close the gap, the known ones are dropped.
    * @param {KeyValue | null} current Null if the key does not exist.
@@ -45,7 +85,9 @@ export class KeyHistory {
   async update(current) {
     const known = this.versions;
     const newest = known.at(0);
-    if (current ? BigInt(current.mod_revision) === newest?.revision : newest ? !newest.version : this.end) return;
+    const isKnownMissing = !this.hasChanged && (newest ? !newest.version : !!this.end);
+    this.hasChanged = false;
+    if (current ? BigInt(current.mod_revision) === newest?.revision : isKnownMissing) return;
     // A search replays the key's history, so it waits for "Show older" unless there is a gap or nothing to show.
     const from = newest?.revision ?? (current ? undefined : 1n);
     const { versions, end } = await this.#walk(current ? [describe(current)] : [], newest, from);

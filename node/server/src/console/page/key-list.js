@@ -1,9 +1,9 @@
 // The paged list of the keys under a prefix.
 
-import { ApiError, Code, reads } from './api.js';
-import { repeat } from './async.js';
+import { ApiError, Code } from './api.js';
 import { escapeKey } from './bytes.js';
 import { h, patch } from './dom.js';
+import { Follower } from './follower.js';
 import { integer, plural } from './format.js';
 import { keysLink } from './links.js';
 import { readPage } from './listing.js';
@@ -13,67 +13,64 @@ import { button, empty, icon, notice } from './widgets.js';
 /** @import {Page, Row} from './listing.js' */
 /** @import {Bytes, Permission} from './types.js' */
 
-/** The list is reloaded at most this often while keys change. */
-const RELOAD_MS = 1000;
+/** The list is read this often even if the watch reports no change, because a watch can stall without an error. */
+const INTERVAL_MS = 5000;
+const REST_FACTOR = 4;
 
 /**
  * Fills `element` with the list until `signal` fires.
  * @param {HTMLElement} element
- * @param {Bytes} prefix
- * @param {boolean} isGrouped
+ * @param {{prefix: Bytes, isGrouped: boolean, isPaused: () => boolean}} options
  * @param {AbortSignal} signal
  */
-export function keyList(element, prefix, isGrouped, signal) {
-  /** @type {{from: Bytes, skipped: bigint}[]} The start of each page up to the current one, and the keys before it. */
-  const trail = [{ from: '', skipped: 0n }];
-  /** @type {(Page & {skipped: bigint, isPartial?: boolean}) | undefined} */
-  let page;
-  /** @type {ApiError | undefined} */
-  let error;
+export function keyList(element, { prefix, isGrouped, isPaused }, signal) {
+  /** @type {Bytes[]} The start of each page up to the current one. */
+  const trail = [''];
+  /** @type {Page | undefined} The first rows of a new page, while it is being read. */
+  let partial;
   /** @type {Permission[]} */
   let permissions = [];
   /** @type {Bytes | undefined} */
   let selected;
-  /** @type {AbortController | undefined} Set while a page is being read. */
-  let loading;
   /** The revision of the latest known change under the prefix. */
   let changed = 0n;
-  /** Whether changes may have been missed since the last read began. */
-  let isUnwatched = false;
-  /** The time before which the list is not reloaded by itself. */
-  let idleUntil = 0;
+  /** @type {Follower<Page>} */
+  const follower = new Follower(
+    {
+      read,
+      render,
+      intervalMs: INTERVAL_MS,
+      restFactor: REST_FACTOR,
+      isOutdated: () => (follower.value?.revision ?? 0n) < changed,
+      isPaused,
+    },
+    signal,
+  );
 
-  async function load() {
-    loading?.abort();
-    loading = new AbortController();
-    isUnwatched = false;
-    const wasLocal = reads.areLocal;
-    const [cancelled, began] = [AbortSignal.any([signal, loading.signal]), performance.now()];
-    const { from, skipped } = trail[trail.length - 1];
+  /** @param {AbortSignal} cancelled */
+  async function read(cancelled) {
+    const from = trail[trail.length - 1];
     const showStart = (/** @type {Page} */ start) => {
       if (cancelled.aborted) return;
-      page = { ...start, skipped, isPartial: true };
+      partial = start;
       render();
     };
     // A reload keeps the old rows until it is complete. Otherwise the list would shrink and grow again.
-    const progress = page?.skipped === skipped && !page.isPartial ? undefined : showStart;
-    const result = await readPage({ prefix, from, isGrouped }, cancelled, progress).catch(ApiError.from);
-    const isDenied = result instanceof ApiError && result.code === Code.denied;
-    if (isDenied) permissions = await readPermissions(cancelled).catch(() => []);
-    if (cancelled.aborted) return;
-    [page, error] =
-      result instanceof ApiError ? [isDenied ? undefined : page, result] : [{ ...result, skipped }, undefined];
-    loading = undefined;
-    // A page that is slow to read is reloaded less often, unless the read has only waited for a lost leader.
-    const cost = reads.areLocal === wasLocal ? performance.now() - began : 0;
-    idleUntil = performance.now() + Math.max(RELOAD_MS, 4 * cost);
-    render();
+    const progress = follower.value?.from === from ? undefined : showStart;
+    try {
+      return await readPage({ prefix, from, isGrouped }, cancelled, progress);
+    } catch (error) {
+      if (ApiError.from(error).code === Code.denied) permissions = await readPermissions(cancelled).catch(() => []);
+      throw error;
+    } finally {
+      if (!cancelled.aborted) partial = undefined;
+    }
   }
 
   /** @param {() => unknown} move Changes `trail`. */
   async function turn(move) {
     move();
-    await load();
+    await follower.reload();
     element.querySelector('.scroll')?.scrollTo(0, 0);
   }
 
@@ -92,7 +89,9 @@ export function keyList(element, prefix, isGrouped, signal) {
     return h('li', { class: kv ? 'key' : 'group' }, link);
   }
 
-  function content() {
+  /** @param {Page | undefined} page */
+  function content(page) {
+    const { error } = follower;
     if (error?.code === Code.denied) return empty('Permission denied', describePermissions(permissions, prefix));
     if (page?.rows.length) return h('ul', { class: 'rows' }, page.rows.map(line));
     if (!page) return empty(error ? 'The keys cannot be read' : 'Loading…');
@@ -102,15 +101,13 @@ export function keyList(element, prefix, isGrouped, signal) {
   }
 
   function render() {
+    const [page, error] = [partial ?? follower.value, follower.error];
     const { rows = [], next, remaining = 0n, skipped = 0n } = page ?? {};
     const end = rows.reduce((sum, row) => sum + row.count, skipped);
     const isPaged = next !== undefined || trail.length > 1;
     const position = isPaged && rows.length ? `${integer(skipped + 1n)}–${integer(end)} of ` : '';
     // Until the page that was asked for has arrived, `next` belongs to the previous one.
-    const forward = () =>
-      next === undefined ||
-      next === trail[trail.length - 1].from ||
-      turn(() => trail.push({ from: next, skipped: end }));
+    const forward = () => next === undefined || next === trail.at(-1) || turn(() => trail.push(next));
     const back = () => trail.length > 1 && turn(() => trail.pop());
     patch(
       element,
@@ -119,15 +116,11 @@ export function keyList(element, prefix, isGrouped, signal) {
         {},
         error && error.code !== Code.denied && notice('bad', `The list cannot be updated: ${error.message}.`),
       ),
-      h('div', { class: 'scroll' }, content()),
+      h('div', { class: 'scroll' }, content(page)),
       h(
         'footer',
         {},
-        h(
-          'span',
-          { class: 'muted' },
-          page?.isPartial ? 'Loading…' : page && position + plural(skipped + remaining, 'key'),
-        ),
+        h('span', { class: 'muted' }, partial ? 'Loading…' : page && position + plural(skipped + remaining, 'key')),
         button('Previous', back, { unavailable: trail.length === 1 }),
         button('Next', forward, { unavailable: next === undefined }),
       ),
@@ -135,17 +128,12 @@ export function keyList(element, prefix, isGrouped, signal) {
   }
 
   render();
-  void load();
-  void repeat(200, signal, () => {
-    const isStale = error ? error.code !== Code.denied : page && (isUnwatched || page.revision < changed);
-    return isStale && !loading && performance.now() >= idleUntil && load();
-  });
   return {
-    reload: load,
-    /** @param {bigint} [revision] A revision at which keys under the prefix may have changed, if one is known. */
+    mark: follower.mark,
+    reload: () => follower.reload(),
+    /** @param {bigint} revision A revision at which keys under the prefix may have changed. */
     noteChange(revision) {
-      if (revision === undefined) isUnwatched = true;
-      else if (revision > changed) changed = revision;
+      changed = revision;
     },
     /** @param {Bytes | undefined} key */
     select(key) {

@@ -1,10 +1,11 @@
 // The Keys page. The address holds the prefix and the selected key, so the browser's history and bookmarks work.
 
-import { repeat } from './async.js';
 import { escapeKey, parseKey } from './bytes.js';
 import { changeFeed } from './change-feed.js';
+import { contact } from './contact.js';
 import { h, patch } from './dom.js';
 import { drafts } from './drafts.js';
+import { Follower } from './follower.js';
 import { clock, size } from './format.js';
 import { keyDetail } from './key-detail.js';
 import { editDraft, findDraft } from './key-dialogs.js';
@@ -16,9 +17,7 @@ import { badge, button, icon, notice, toggle } from './widgets.js';
 
 /** @import {Draft} from './drafts.js' */
 /** @import {Monitor} from './monitor.js' */
-/** @import {Bytes, KeyValue, Permission, View} from './types.js' */
-
-const RETRY_MS = 2000;
+/** @import {Bytes, KeyValue, View, WatchEvent} from './types.js' */
 
 /**
  * @param {Monitor} monitor
@@ -33,8 +32,9 @@ export function keysView(monitor, signal) {
   let list;
   /** @type {ReturnType<typeof keyDetail> | undefined} */
   let detail;
-  /** @type {Permission[] | undefined} The user's permissions to write, once they are known. */
-  let writable;
+  const writable = new Follower({ read: writePermissions, render }, signal);
+  const isPaused = () => !isLive;
+  let { restoreTime } = contact;
   /** The time of the last read while Live is off. */
   let readTime = 0;
   let isEditing = false;
@@ -43,6 +43,7 @@ export function keysView(monitor, signal) {
   const notices = h('div', { class: 'stack' });
   const [listSignal, feedSignal, detailSignal] = [restartable(signal), restartable(signal), restartable(signal)];
   const [listBox, feedBox, detailBox] = [h('div', { class: 'listing' }), h('div'), h('div')];
+  const listMark = h('div');
   const crumbs = h('nav', { class: 'crumbs', 'aria-label': 'Prefix', tabindex: -1 });
   const input = h('input', {
     type: 'search',
@@ -53,13 +54,23 @@ export function keysView(monitor, signal) {
   });
 
   function showList() {
-    list = keyList(listBox, prefix, isGrouped, listSignal());
+    list = keyList(listBox, { prefix, isGrouped, isPaused }, listSignal());
+    listMark.replaceChildren(list.mark);
     list.select(key);
+  }
+
+  /**
+   * @param {bigint} revision
+   * @param {WatchEvent[]} events
+   */
+  function noteChanges(revision, events) {
+    list?.noteChange(revision);
+    detail?.noteChanges(events);
   }
 
   function showFeed() {
     const stopped = feedSignal();
-    if (isLive) changeFeed(feedBox, prefix, (revision) => list?.noteChange(revision), stopped);
+    if (isLive) changeFeed(feedBox, prefix, noteChanges, stopped);
     // The last changes stay visible, so that the user can read them.
     else feedBox.querySelector('header .badge')?.replaceWith(badge({ label: 'Paused', tone: 'plain' }));
   }
@@ -72,9 +83,9 @@ export function keysView(monitor, signal) {
     const [shown, closed] = [key, detailSignal()];
     detail = undefined;
     if (shown !== undefined) {
-      const mayWrite = () => !!writable?.some((it) => covers(it, shown));
+      const mayWrite = () => !!writable.value?.some((it) => covers(it, shown));
       const open = (/** @type {KeyValue} */ kv) => edit(() => findDraft(shown, kv, closed));
-      detail = keyDetail(shown, { isLive: () => isLive, mayWrite, edit: open, written, close }, closed);
+      detail = keyDetail(shown, { isPaused, mayWrite, edit: open, written, close }, closed);
     }
     detailBox.replaceChildren(...(detail ? [detail.element] : []));
     detail?.focus();
@@ -86,7 +97,7 @@ export function keysView(monitor, signal) {
     patch(
       actions,
       button('Refresh', refresh),
-      !!writable?.length && button([icon('plus'), 'New key'], create, { class: 'primary' }),
+      !!writable.value?.length && button([icon('plus'), 'New key'], create, { class: 'primary' }),
     );
     const paused = !isLive && notice('info', `Live is off, so changes after ${clock(readTime)} may be missing.`);
     patch(notices, paused, [...drafts].map(draftNotice));
@@ -138,14 +149,9 @@ export function keysView(monitor, signal) {
     void Promise.all([list?.reload(), detail?.update(), quotas.reload()]);
   }
 
-  async function readAccess() {
-    writable = await writePermissions(signal).catch(() => writable);
-    render();
-  }
-
   function refresh() {
     readTime = Date.now();
-    void Promise.all([list?.reload(), detail?.reload(), quotas.reload(), readAccess()]);
+    void Promise.all([list?.reload(), detail?.reload(), quotas.reload(), writable.reload()]);
   }
 
   /** @param {SubmitEvent} event */
@@ -180,7 +186,7 @@ export function keysView(monitor, signal) {
     h(
       'div',
       { class: 'browser' },
-      h('section', { class: 'card', 'aria-label': 'List of keys' }, h('header', {}, crumbs), listBox),
+      h('section', { class: 'card', 'aria-label': 'List of keys' }, h('header', {}, crumbs, listMark), listBox),
       h('div', { class: 'stack side' }, detailBox, quotas.element, feedBox),
     ),
   );
@@ -188,9 +194,14 @@ export function keysView(monitor, signal) {
     const { dbSizeInUse = 0, dbSizeQuota = 0 } = monitor.cluster?.status ?? {};
     const [used, quota] = [Number(dbSizeInUse), Number(dbSizeQuota)];
     patch(storage, quota > 0 && `The store uses ${size(used)} of its ${size(quota)} quota`);
+    if (restoreTime === contact.restoreTime) return;
+    restoreTime = contact.restoreTime;
+    // The restore has discarded the listed changes, and the watch may wait for a revision of the old data.
+    feedBox.replaceChildren();
+    showFeed();
+    refresh();
   }, signal);
   render();
-  void repeat(RETRY_MS, signal, () => !writable && readAccess());
 
   return {
     element,

@@ -1,15 +1,16 @@
 // The Leases page: a list of leases with their remaining time, and the keys of the selected lease.
 
 import { ApiError, Code, call } from './api.js';
-import { repeat } from './async.js';
 import { escapeKey } from './bytes.js';
+import { contact } from './contact.js';
 import { showDialog } from './dialog.js';
 import { h, patch } from './dom.js';
-import { clock, hexId, integer, plural } from './format.js';
+import { Follower } from './follower.js';
+import { hexId, integer, plural } from './format.js';
 import { attachedKeys, listLeases, parseLeaseId } from './leases.js';
 import { keysLink } from './links.js';
 import { Pager } from './pager.js';
-import { button, card, empty, icon, notice, toast } from './widgets.js';
+import { button, card, empty, failure, icon, notice, toast } from './widgets.js';
 
 /** @import {Monitor} from './monitor.js' */
 /** @import {Bytes, View} from './types.js' */
@@ -24,50 +25,32 @@ const ENDED = 'expired or revoked';
  */
 export function leasesView(_monitor, signal) {
   const [count, list, side] = [h('span', { class: 'muted' }), h('div', { class: 'leases' }), h('div')];
-  const pager = new Pager(() => readTimes());
-  /** @type {{ids: string[], isCut: boolean} | undefined} */
-  let listed;
-  /** @type {Map<string, string>} The remaining time of each lease on the page. */
-  let times = new Map();
-  /** @type {ApiError | undefined} */
-  let error;
+  const listed = new Follower({ read: listLeases, render, intervalMs: INTERVAL_MS }, signal);
+  /** @type {Follower<Map<string, string>>} The remaining time of each lease on the page. */
+  const times = new Follower({ read: readTimes, render, intervalMs: INTERVAL_MS, restFactor: 0 }, signal);
+  const pager = new Pager(render);
+  /** The IDs on the page when their times were last requested. */
+  let timedIds = '';
   /** @type {string | undefined} */
   let selected;
   /** @type {ReturnType<typeof leaseCard> | undefined} */
   let shown;
-  const readTime = h('p', { class: 'muted' });
-  let [loading, polling, detail] = [new AbortController(), new AbortController(), new AbortController()];
+  let detail = new AbortController();
+  const shownIds = () => pager.of(listed.value?.ids ?? []);
+  const reload = () => listed.reload();
 
-  /** The member visits every lease for the list, so it is not polled. */
-  async function load() {
-    loading.abort();
-    loading = new AbortController();
-    const limit = AbortSignal.any([signal, loading.signal]);
-    try {
-      [listed, error] = [await listLeases(limit), undefined];
-    } catch (thrown) {
-      if (limit.aborted) return;
-      [listed, error] = [undefined, ApiError.from(thrown)];
-    }
-    patch(readTime, listed && `Listed at ${clock(Date.now())}`);
-    readTimes();
-  }
-
-  function readTimes() {
-    polling.abort();
-    polling = new AbortController();
-    const [ids, limit] = [pager.of(listed?.ids ?? []), AbortSignal.any([signal, polling.signal])];
-    render();
-    void repeat(INTERVAL_MS, limit, async () => {
-      const texts = await Promise.all(ids.map((id) => remaining(id, limit)));
-      if (limit.aborted) return;
-      times = new Map(ids.map((id, index) => [id, texts[index]]));
-      render();
-    });
+  /** @param {AbortSignal} cancelled */
+  async function readTimes(cancelled) {
+    const ids = shownIds();
+    timedIds = ids.join();
+    const texts = await Promise.all(ids.map((id) => remaining(id, cancelled)));
+    return new Map(ids.map((id, index) => [id, texts[index]]));
   }
 
   function render() {
-    const { ids = [], isCut = false } = listed ?? {};
+    if (shownIds().join() !== timedIds) void times.reload();
+    const { value, error } = listed;
+    const { ids = [], isCut = false } = value ?? {};
     const row = (/** @type {string} */ id) =>
       h(
         'li',
@@ -76,18 +59,18 @@ export function leasesView(_monitor, signal) {
           'a',
           { href: `#/leases?id=${hexId(id)}`, 'aria-current': id === selected && 'true' },
           h('code', {}, hexId(id)),
-          h('span', { class: 'muted' }, times.get(id)),
+          h('span', { class: 'muted' }, times.value?.get(id)),
         ),
       );
     const denial = 'You may not list the leases. You can still enter the ID of a lease.';
-    patch(count, listed && `${isCut ? 'More than ' : ''}${plural(ids.length, 'lease')}`);
+    patch(count, value && `${isCut ? 'More than ' : ''}${plural(ids.length, 'lease')}`);
     patch(
       list,
+      error?.code === Code.denied ? empty('Not available', denial) : failure('The leases', listed),
       isCut && notice('info', `Only ${integer(ids.length)} leases are listed. Enter the ID of any other lease.`),
-      ids.length > 0 && h('ul', { class: 'rows' }, pager.of(ids).map(row)),
+      ids.length > 0 && h('ul', { class: 'rows' }, shownIds().map(row)),
       pager.footer(ids.length),
-      error && empty('Not available', error.code === Code.denied ? denial : error.message),
-      !error && !ids.length && empty(listed ? 'There are no leases' : 'Loading…'),
+      !error && !ids.length && empty(value ? 'There are no leases' : 'Loading…'),
     );
   }
 
@@ -97,7 +80,7 @@ export function leasesView(_monitor, signal) {
     detail.abort();
     detail = new AbortController();
     selected = parseLeaseId(text ?? '');
-    shown = selected ? leaseCard(selected, load, AbortSignal.any([signal, detail.signal])) : undefined;
+    shown = selected ? leaseCard(selected, reload, AbortSignal.any([signal, detail.signal])) : undefined;
     if (shown) {
       side.replaceChildren(shown.element);
       side.querySelector('h2')?.focus();
@@ -113,7 +96,6 @@ export function leasesView(_monitor, signal) {
     event.preventDefault();
     location.hash = `#/leases?${new URLSearchParams({ id: input.value.trim() })}`;
   };
-  void load();
   const element = h(
     'div',
     { class: 'stack' },
@@ -121,11 +103,10 @@ export function leasesView(_monitor, signal) {
       'div',
       { class: 'heading' },
       h('h1', {}, 'Leases'),
-      readTime,
-      button('Refresh', () => Promise.all([load(), shown?.reload()])),
+      button('Refresh', () => Promise.all([reload(), shown?.reload()])),
     ),
     h('form', { role: 'search', onsubmit: search }, input, h('button', {}, 'Show')),
-    h('div', { class: 'browser' }, card('All leases', count, list), side),
+    h('div', { class: 'browser' }, card('All leases', [listed.mark, count], list), side),
   );
   return { element, navigate };
 }
@@ -137,7 +118,8 @@ export function leasesView(_monitor, signal) {
  */
 async function remaining(id, signal) {
   try {
-    const { TTL = '0', grantedTTL } = await call('lease/timetolive', { ID: id }, { signal });
+    contact.requireLeader();
+    const { TTL = '0', grantedTTL } = await call('lease/timetolive', { ID: id }, { signal, timeout: INTERVAL_MS });
     return TTL.startsWith('-') ? ENDED : `${integer(TTL)} of ${integer(grantedTTL)} s left`;
   } catch (error) {
     return ApiError.from(error).message;
@@ -153,50 +135,39 @@ async function remaining(id, signal) {
 function leaseCard(id, revoked, signal) {
   const [time, content] = [h('p', { class: 'time' }, 'Loading…'), h('div')];
   const pager = new Pager(render);
-  /** @type {{keys: Bytes[], isCut: boolean} | undefined} */
-  let attached;
-  let [problem, keysTime, hasEnded] = ['', 0, false];
-  const keyCount = () => attached && `${attached.isCut ? 'more than ' : ''}${plural(attached.keys.length, 'key')}`;
+  const options = { render, intervalMs: INTERVAL_MS };
+  const attached = new Follower({ ...options, read: (cancelled) => attachedKeys(id, cancelled) }, signal);
+  const left = new Follower({ ...options, read: (cancelled) => remaining(id, cancelled), restFactor: 0 }, signal);
 
-  async function readKeys() {
-    try {
-      [attached, problem, keysTime] = [await attachedKeys(id, signal), '', Date.now()];
-    } catch (thrown) {
-      const { code, message } = ApiError.from(thrown);
-      [attached, problem] = [undefined, code === Code.denied ? 'You need permission to read all of them.' : message];
-    }
-    render();
+  function keyCount() {
+    const { value } = attached;
+    return value && `${value.isCut ? 'more than ' : ''}${plural(value.keys.length, 'key')}`;
   }
 
   function render() {
-    const keys = attached?.keys ?? [];
+    const keys = attached.value?.keys ?? [];
     const row = (/** @type {Bytes} */ key) => {
       const href = keysLink(key.slice(0, key.lastIndexOf('/') + 1), key);
       return h('li', {}, h('a', { href }, h('code', {}, escapeKey(key))));
     };
+    patch(time, left.value ?? 'Loading…');
     patch(
       content,
-      attached && h('h3', {}, `Attached: ${keyCount()}`),
+      attached.error?.code === Code.denied
+        ? empty('The keys are not available', 'You need permission to read all of them.')
+        : failure('The keys', attached),
+      attached.value && h('h3', {}, `Attached: ${keyCount()}`),
       keys.length > 0 && h('ul', { class: 'rows' }, pager.of(keys).map(row)),
       pager.footer(keys.length),
-      attached && h('footer', { class: 'muted' }, `The keys were read at ${clock(keysTime)}.`),
-      problem && empty('The keys are not available', problem),
     );
-  }
-
-  async function readTime() {
-    const text = await remaining(id, signal);
-    patch(time, text);
-    const hadEnded = hasEnded;
-    hasEnded = text === ENDED;
-    if (hasEnded !== hadEnded) await readKeys();
   }
 
   async function revoke() {
     // Keys may have been attached since the card was opened.
-    await readKeys();
+    await attached.reload();
     if (signal.aborted) return;
-    const text = `This ends the lease ${hexId(id)} and deletes its keys (${keyCount() ?? 'an unknown number'}).`;
+    const keys = attached.error ? 'an unknown number' : keyCount();
+    const text = `This ends the lease ${hexId(id)} and deletes its keys (${keys}).`;
     let mayBeRevoked = false;
     const submit = async () => {
       await call('lease/revoke', { ID: id }).catch((/** @type {ApiError} */ error) => {
@@ -207,16 +178,14 @@ function leaseCard(id, revoked, signal) {
         throw new Error(`${outcome}: ${error.message}.`);
       });
     };
-    const options = { title: 'Revoke this lease?', content: [h('p', {}, text)], action: 'Revoke', isDangerous: true };
-    if (!(await showDialog({ ...options, submit }))) return;
+    const question = { title: 'Revoke this lease?', content: [h('p', {}, text)], action: 'Revoke', isDangerous: true };
+    if (!(await showDialog({ ...question, submit }))) return;
     toast(`The lease ${hexId(id)} has ended.`);
     close();
     revoked();
   }
 
   const close = () => (location.hash = '#/leases');
-  void readKeys();
-  void repeat(INTERVAL_MS, signal, readTime);
   const actions = h(
     'div',
     { class: 'actions' },
@@ -227,9 +196,9 @@ function leaseCard(id, revoked, signal) {
   const element = h(
     'section',
     { class: 'card detail', 'aria-label': 'Lease' },
-    h('header', {}, heading, actions),
+    h('header', {}, heading, attached.mark, actions),
     time,
     content,
   );
-  return { element, reload: () => Promise.all([readKeys(), readTime()]) };
+  return { element, reload: () => Promise.all([attached.reload(), left.reload()]) };
 }

@@ -1,6 +1,7 @@
 // Reads leases. The API has no pages for them, so this file reads only the beginning of a long reply.
 
 import { ApiError, home, post } from './api.js';
+import { contact } from './contact.js';
 import { session } from './session.js';
 
 /** This holds the IDs of about 35,000 leases. */
@@ -14,6 +15,7 @@ const TIMEOUT_MS = 30_000;
  * @param {AbortSignal} signal
  */
 async function readBeginning(path, body, signal) {
+  contact.requireLeader();
   const login = session.login;
   try {
     const limit = AbortSignal.any([signal, home.switched.signal, AbortSignal.timeout(TIMEOUT_MS)]);

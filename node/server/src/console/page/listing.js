@@ -1,7 +1,8 @@
 // Reads one page of the keys under a prefix. The cost depends on the size of the page, and not on the number of keys.
 
-import { call, reads } from './api.js';
+import { call } from './api.js';
 import { prefixRange } from './bytes.js';
+import { contact } from './contact.js';
 
 /** @import {Bytes, KeyValue} from './types.js' */
 
@@ -17,6 +18,8 @@ import { prefixRange } from './bytes.js';
  * @typedef {object} Page
  * @property {Row[]} rows
  * @property {Bytes | undefined} next Where the next page starts, if there is one.
+ * @property {Bytes} from Where the page starts.
+ * @property {bigint} skipped The number of keys before the page.
  * @property {bigint} remaining The number of keys on this page and all later ones.
  * @property {bigint} revision
  */
@@ -38,6 +41,15 @@ export async function readPage({ prefix, from, isGrouped }, signal, progress) {
   let start = from > range.start ? from : range.start;
   /** @type {string | undefined} All requests read the revision of the first one, so that their counts agree. */
   let revision;
+  /** @param {object} fields */
+  const read = async (fields) => {
+    const request = { ...fields, serializable: contact.isIsolated || !!revision, revision };
+    const reply = await call('kv/range', request, { signal });
+    revision ??= reply.header.revision;
+    return reply;
+  };
+  const before = { key: btoa(range.start), range_end: btoa(start), count_only: true };
+  const skipped = start === range.start ? 0n : BigInt((await read(before)).count ?? 0);
   /** @type {(length: number) => Page} */
   const firstRows = (length) => ({
     rows: found.slice(0, length).map(({ name, kv, remaining }, index) => ({
@@ -46,16 +58,16 @@ export async function readPage({ prefix, from, isGrouped }, signal, progress) {
       count: remaining - (found.at(index + 1)?.remaining ?? 0n),
     })),
     next: found.at(ROWS_PER_PAGE)?.name,
+    from,
+    skipped,
     remaining: found.at(0)?.remaining ?? 0n,
     revision: BigInt(revision ?? 0),
   });
   while (found.length <= ROWS_PER_PAGE) {
     // The size of the last group is known only once the row after it has been read.
     if (found.length > 1) progress?.(firstRows(found.length - 1));
-    const serializable = reads.areLocal || !!revision;
-    const options = { limit: ROWS_PER_PAGE + 1, keys_only: true, serializable, revision };
-    const reply = await call('kv/range', { key: btoa(start), range_end: btoa(range.end), ...options }, { signal });
-    revision ??= reply.header.revision;
+    const options = { limit: ROWS_PER_PAGE + 1, keys_only: true };
+    const reply = await read({ key: btoa(start), range_end: btoa(range.end), ...options });
     reply.kvs?.forEach((kv, index) => {
       const key = atob(kv.key);
       const group = key.slice(0, isGrouped ? key.indexOf('/', prefix.length) + 1 : 0);

@@ -1,8 +1,10 @@
 // The entry point. It draws the navigation bar, and shows the view that the address names.
 
-import { ApiError, reads, request } from './api.js';
+import { ApiError, request } from './api.js';
 import { clusterView } from './cluster-view.js';
+import { contact } from './contact.js';
 import { byId, h, patch } from './dom.js';
+import { clock } from './format.js';
 import { keysView } from './keys-view.js';
 import { leasesView } from './leases-view.js';
 import { loginView } from './login-view.js';
@@ -36,6 +38,21 @@ function applyTheme() {
   document.documentElement.dataset.theme = localStorage.getItem(THEME_KEY) ?? 'system';
 }
 
+/**
+ * Explains why the page may be out of date, if it may be.
+ * @param {Config} config
+ */
+function doubtNotice({ playground }) {
+  const { failure, isolation } = contact.doubt ?? {};
+  const server = playground ? '"quorate dev"' : 'the member that serves this page';
+  if (failure) {
+    return notice('bad', `The call to ${server} failed: ${failure}. This page may be out of date. Retrying…`);
+  }
+  return (
+    isolation && notice('warn', `${isolation}. This page is one member's view and may be out of date. Writes may fail.`)
+  );
+}
+
 /** @param {Config} config */
 async function start(config) {
   const monitor = new Monitor(config);
@@ -44,6 +61,8 @@ async function start(config) {
   let page = pages[0];
   /** @type {{name: string, view: View, controller: AbortController} | undefined} */
   let shown;
+  /** @type {number | undefined} The time of the restore whose notice the user has dismissed. */
+  let dismissedRestore;
 
   function route() {
     const [, name, query] = location.hash.match(/^#\/(\w+)\??(.*)/) ?? [];
@@ -70,7 +89,7 @@ async function start(config) {
   }
 
   function renderFrame() {
-    const { cluster, problem } = monitor;
+    const { cluster } = monitor;
     const links = pages.map(({ name, title, symbol }) =>
       h('a', { href: `#/${name}`, 'aria-current': name === page.name && 'page' }, icon(symbol), title),
     );
@@ -95,13 +114,18 @@ async function start(config) {
         ],
       ),
     );
-    const server = config.playground ? '"quorate dev"' : 'the member that serves this page';
-    const cause = cluster && (cluster.leader ? cluster.status?.isLearner && 'This is a learner' : 'No leader is known');
-    reads.areLocal = !!cause;
-    const text = problem
-      ? `The call to ${server} failed: ${problem}. This page may be out of date. Retrying…`
-      : cause && `${cause}. This page is one member's view and may be out of date. Writes will fail.`;
-    patch(banner, shown?.name !== 'login' && text && notice(problem ? 'bad' : 'warn', text));
+    patch(banner, shown?.name !== 'login' && [doubtNotice(config), restoreNotice()]);
+  }
+
+  function restoreNotice() {
+    const { restoreTime } = contact;
+    if (!restoreTime || restoreTime === dismissedRestore) return undefined;
+    const dismiss = () => {
+      dismissedRestore = restoreTime;
+      renderFrame();
+    };
+    const text = `The cluster was restored from a backup, or replaced. This page noticed that at ${clock(restoreTime)}.`;
+    return h('div', { class: 'notice info restored' }, h('span', {}, text), button('Dismiss', dismiss));
   }
 
   byId('main').replaceChildren(banner, content);

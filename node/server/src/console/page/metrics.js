@@ -11,11 +11,12 @@
  * @property {number} time In milliseconds.
  * @property {string} id The member's ID in hexadecimal.
  * @property {number | undefined} keys
+ * @property {number} [restoredRevision] The revision of the latest restore, or 0.
  * @property {Set<string>} peers The hexadecimal IDs of the members that this member is connected to.
  * @property {Histograms} histograms
  */
 
-const SAMPLE = /^(etcd_\w+)(\{.*\})? (\S+)$/gm;
+const SAMPLE = /^((?:etcd|quorate)_\w+)(\{.*\})? (\S+)$/gm;
 
 /** @type {Record<string, 'reads' | 'writes' | undefined>} */
 const KINDS = { Range: 'reads', ReadonlyTxn: 'reads', Put: 'writes', DeleteRange: 'writes', Txn: 'writes' };
@@ -37,6 +38,7 @@ export function parseMetrics(text) {
     const count = (/** @type {Histogram} */ into) => add(into, Number(label('le').replace('Inf', 'Infinity')), +value);
     if (name === 'etcd_server_id') reading.id = label('server_id');
     else if (name === 'etcd_debugging_mvcc_keys_total') reading.keys = Number(value);
+    else if (name === 'quorate_restored_revision') reading.restoredRevision = Number(value);
     else if (name === 'etcd_network_active_peers' && Number(value) > 0) reading.peers.add(label('Remote'));
     else if (name === 'etcd_disk_wal_fsync_duration_seconds_bucket') count(reading.histograms.syncs);
     else if (name === 'etcd_server_request_duration_seconds_bucket' && label('success') === 'true') {

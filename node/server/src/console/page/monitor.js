@@ -2,6 +2,7 @@
 
 import { ApiError, ROOT, call, home, request } from './api.js';
 import { repeat, sleep } from './async.js';
+import { contact } from './contact.js';
 import { hexId } from './format.js';
 import { Journal } from './journal.js';
 import { addRates, noHistograms } from './metrics.js';
@@ -23,8 +24,6 @@ const ROUND_MS = 400;
 export class Monitor extends EventTarget {
   /** @type {Cluster | undefined} Undefined until the members are known. */
   cluster;
-  /** Why the list of members could not be read. */
-  problem = '';
   /** @type {number | undefined} */
   keyCount;
   /** @type {{time: number, rates: Histograms | undefined}[]} The sums over all members that reported metrics. */
@@ -32,6 +31,8 @@ export class Monitor extends EventTarget {
   journal = new Journal();
   /** @type {Target[]} */
   #targets = [];
+  /** Why the list of members could not be read. */
+  #problem = '';
   #isListing = false;
   #metricsTime = 0;
 
@@ -64,7 +65,7 @@ export class Monitor extends EventTarget {
   }
 
   async #round() {
-    const listed = this.#list();
+    const [listed, confirmed] = [this.#list(), contact.confirm()];
     await (this.#targets.length ? Promise.race([listed, sleep(ROUND_MS)]) : listed);
     const wantsMetrics = Date.now() - this.#metricsTime >= METRICS_INTERVAL_MS;
     if (wantsMetrics) this.#metricsTime = Date.now();
@@ -72,7 +73,7 @@ export class Monitor extends EventTarget {
       const isSilent = !bases.length || (process && process.state !== 'running');
       return isSilent ? probe.clear() : probe.poll(bases, wantsMetrics, isRemote ? id : undefined);
     });
-    await Promise.race([Promise.all(polls), sleep(this.cluster ? ROUND_MS : 3 * ROUND_MS)]);
+    await Promise.race([Promise.all([...polls, confirmed]), sleep(this.cluster ? ROUND_MS : 3 * ROUND_MS)]);
     if (wantsMetrics) this.#addPoint();
     if (this.#targets.length) {
       this.cluster = summarize(this.#targets);
@@ -81,6 +82,7 @@ export class Monitor extends EventTarget {
       const newest = this.#targets.find(({ probe }) => probe.status === this.cluster?.status);
       this.keyCount = newest?.probe.reading?.keys;
     }
+    contact.update(this.#targets, this.cluster, this.#problem);
     this.dispatchEvent(new Event('update'));
   }
 
@@ -90,9 +92,10 @@ export class Monitor extends EventTarget {
     this.#isListing = true;
     try {
       this.#targets = await (this.config.playground ? this.#listProcesses() : this.#listMembers());
-      this.problem = '';
-    } catch (error) {
-      this.problem = ApiError.from(error).message;
+      this.#problem = '';
+    } catch (thrown) {
+      const error = ApiError.from(thrown);
+      this.#problem = error.needsLogin ? '' : error.message;
     } finally {
       this.#isListing = false;
     }

@@ -50,8 +50,7 @@ export function summarize(targets) {
     const [, id, kind] = text.match(/^(?:memberID:(\d+) )?alarm:(\w+)/) ?? [];
     return kind ? { kind, member: id ? (members.find((it) => it.id === id)?.name ?? hexId(id)) : '' } : [];
   });
-  const awaitsRestore = status?.errors?.some((text) => text.includes('awaits a restore')) ?? false;
-  return { members, leader, status, alarms, health: health(members, leader, alarms.length, awaitsRestore) };
+  return { members, leader, status, alarms, health: health(members, leader, alarms.length, status?.errors ?? []) };
 }
 
 /**
@@ -76,10 +75,11 @@ function role({ id, process, isStarting, probe: { status, error } }, targets) {
  * @param {Member[]} members
  * @param {Member | undefined} leader
  * @param {number} alarms
- * @param {boolean} awaitsRestore
+ * @param {string[]} errors The errors in the most recent status.
  * @returns {Cluster['health']}
  */
-function health(members, leader, alarms, awaitsRestore) {
+function health(members, leader, alarms, errors) {
+  const reports = (/** @type {string} */ text) => errors.some((it) => it.includes(text));
   const count = (/** @type {Role[]} */ ...roles) => members.filter((it) => roles.includes(it.role)).length;
   const serving = members.filter((it) => it.status?.leader === leader?.id && !it.process?.partitioned).length;
   const detail = `${serving} of ${plural(members.length, 'member')} serving`;
@@ -88,7 +88,8 @@ function health(members, leader, alarms, awaitsRestore) {
     return { tone: 'bad', label: 'Unreachable', detail: 'No member responds' };
   }
   if (!leader) return { tone: 'bad', label: 'No leader', detail: 'Writes are unavailable' };
-  if (awaitsRestore) return { tone: 'bad', label: 'Awaits a restore', detail: 'Run quoratectl restore' };
+  if (reports('paused for a restore')) return { tone: 'warn', label: 'Restoring', detail: 'Clients are paused' };
+  if (reports('awaits a restore')) return { tone: 'bad', label: 'Awaits a restore', detail: 'Run quoratectl restore' };
   if (alarms) return { tone: 'bad', label: 'Alarm', detail };
   if (serving + count('unobserved') < members.length) return { tone: 'warn', label: 'Degraded', detail };
   if (serving === members.length) return { tone: 'good', label: 'Healthy', detail };

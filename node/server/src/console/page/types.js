@@ -72,7 +72,7 @@
  *   'auth/authenticate': {token: string},
  *   'auth/role/get': {perm?: Permission[]},
  *   'auth/role/list': {roles?: string[]},
- *   'auth/status': {enabled?: boolean},
+ *   'auth/status': {header: Header, enabled?: boolean, authRevision?: string},
  *   'auth/user/get': {roles?: string[]},
  *   'auth/user/list': {users?: string[]},
  *   'cluster/member/list': {header: Header, members?: ListedMember[]},

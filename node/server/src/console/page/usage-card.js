@@ -1,50 +1,40 @@
 // The card that lists the prefixes that use the most space.
 
-import { ApiError, Code, call } from './api.js';
+import { Code, call } from './api.js';
 import { escapeKey } from './bytes.js';
 import { h, patch } from './dom.js';
-import { clock, integer, size } from './format.js';
+import { Follower } from './follower.js';
+import { integer, size } from './format.js';
 import { keysLink } from './links.js';
-import { card, empty } from './widgets.js';
+import { card, empty, failure } from './widgets.js';
 
-/** @import {Monitor} from './monitor.js' */
 /** @import {UsageEntry} from './types.js' */
 
-/**
- * Creates the card. The member scans its whole index for it, so it is not polled. It loads when the page opens, when a
- * NOSPACE alarm or an outage begins or ends, and on request.
- * @param {Monitor} monitor
- * @param {AbortSignal} signal
- */
-export function usageCard(monitor, signal) {
-  const time = h('span', { class: 'muted' });
+const INTERVAL_MS = 5000;
+/** The member scans its whole index for this card, so on a large store the card is updated rarely, and marked as old. */
+const REST_FACTOR = 30;
+
+/** @param {AbortSignal} signal */
+export function usageCard(signal) {
   const content = h('div', { class: 'usage' }, empty('Loading…'));
-  let loading = new AbortController();
-  const load = async () => {
-    loading.abort();
-    loading = new AbortController();
-    patch(time);
-    if (!monitor.cluster?.status) return patch(content, empty('Not available', 'No member responds.'));
-    const options = { timeout: 30_000, signal: AbortSignal.any([signal, loading.signal]) };
-    try {
-      const { total, prefixes = [], revision } = await call('quorate/usage', { depth: 2, limit: 10 }, options);
-      const note = `One member's view at revision ${integer(revision)}. Each prefix includes the prefixes below it.`;
-      patch(content, table([total, ...prefixes]), h('footer', { class: 'muted' }, note));
-      patch(time, `Read at ${clock(Date.now())}`);
-    } catch (thrown) {
-      if (options.signal.aborted) return;
-      const { code, message } = ApiError.from(thrown);
-      patch(content, empty('Not available', code === Code.denied ? 'You need permission to read all keys.' : message));
+  const read = (/** @type {AbortSignal} */ cancelled) =>
+    call('quorate/usage', { depth: 2, limit: 10 }, { timeout: 30_000, signal: cancelled });
+  const follower = new Follower({ read, render, intervalMs: INTERVAL_MS, restFactor: REST_FACTOR }, signal);
+
+  function render() {
+    const { value, error } = follower;
+    if (error?.code === Code.denied) {
+      return patch(content, empty('Not available', 'You need permission to read all keys.'));
     }
-  };
-  let loadedState = '';
-  monitor.subscribe(() => {
-    const { status, alarms = [] } = monitor.cluster ?? {};
-    const state = JSON.stringify([!!status, alarms.some((it) => it.kind === 'NOSPACE')]);
-    if (state !== loadedState) void load();
-    loadedState = state;
-  }, signal);
-  return { element: card('Largest prefixes', time, content), reload: load };
+    const note = `One member's view at revision ${integer(value?.revision)}. Each prefix includes the prefixes below it.`;
+    patch(
+      content,
+      failure('The sizes', follower),
+      value && [table([value.total, ...(value.prefixes ?? [])]), h('footer', { class: 'muted' }, note)],
+    );
+  }
+
+  return { element: card('Largest prefixes', follower.mark, content), reload: () => follower.reload() };
 }
 
 /** @param {UsageEntry[]} entries */

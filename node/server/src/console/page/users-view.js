@@ -1,8 +1,10 @@
 // The Users page: the users with their roles, and the roles with their permissions.
 
-import { ApiError, Code, call } from './api.js';
+import { ApiError, Code, call, home } from './api.js';
+import { contact } from './contact.js';
 import { h, patch } from './dom.js';
-import { clock, plural } from './format.js';
+import { Follower } from './follower.js';
+import { plural } from './format.js';
 import { Pager } from './pager.js';
 import { describeRange } from './permissions.js';
 import { session } from './session.js';
@@ -21,52 +23,39 @@ const PERMISSIONS_MAX = 100;
  * @returns {View}
  */
 export function usersView(_monitor, signal) {
-  const [state, time] = [h('div'), h('p', { class: 'muted' })];
+  const state = h('div', { class: 'stack' });
+  const follower = new Follower({ read, render }, signal);
+  const refresh = () => follower.reload();
   const filter = h('input', { type: 'search', placeholder: 'Filter by name', 'aria-label': 'Filter by name' });
-  const [users, roles] = [namesCard('Users', 'user', rolesOf, signal), namesCard('Roles', 'role', accessOf, signal)];
+  const users = namesCard('Users', 'user', { describe: rolesOf, failed: refresh }, signal);
+  const roles = namesCard('Roles', 'role', { describe: accessOf, failed: refresh }, signal);
   filter.oninput = () => [users, roles].forEach((it) => it.filter(filter.value));
 
-  async function load() {
-    try {
-      const [userList, roleList, status] = await Promise.all([
-        call('auth/user/list', {}, { signal }),
-        call('auth/role/list', {}, { signal }),
-        call('auth/status', {}, { signal }),
-      ]);
-      const warning = 'Authentication is disabled, so every client has full access, whatever these roles allow.';
-      show(!status.enabled && notice('warn', warning), userList.users, roleList.roles);
-    } catch (thrown) {
-      const name = session.login?.user;
-      if (ApiError.from(thrown).code !== Code.denied || !name) throw thrown;
-      const own = await call('auth/user/get', { name }, { signal });
-      const note = 'Only the root role may list all users, so this page shows your own user and roles.';
-      show(notice('info', note), [name], own.roles);
-    }
+  /** @param {AbortSignal} cancelled */
+  async function read(cancelled) {
+    contact.requireLeader();
+    const names = await readNames(cancelled);
+    await Promise.all([users.show(names.users ?? []), roles.show(names.roles ?? [])]);
+    return names;
   }
 
-  /**
-   * @param {Child} message
-   * @param {string[]} userNames
-   * @param {string[]} roleNames
-   */
-  function show(message, userNames = [], roleNames = []) {
-    patch(state, message);
-    patch(time, `Read at ${clock(Date.now())}`);
-    users.show(userNames);
-    roles.show(roleNames);
+  function render() {
+    const { value, error } = follower;
+    patch(
+      state,
+      error && notice('bad', `The users cannot be read: ${error.message}.`),
+      value?.isOpen &&
+        notice('warn', 'Authentication is disabled, so every client has full access, whatever these roles allow.'),
+      value?.isOwn &&
+        notice('info', 'Only the root role may list all users, so this page shows your own user and roles.'),
+    );
+    if (!value) [users, roles].forEach((it) => it.clear());
   }
 
-  const refresh = () =>
-    load().catch((error) => {
-      patch(state, notice('bad', `The users cannot be read: ${ApiError.from(error).message}.`));
-      patch(time);
-      [users, roles].forEach((it) => it.clear());
-    });
-  void refresh();
   const element = h(
     'div',
     { class: 'stack' },
-    h('div', { class: 'heading' }, h('h1', {}, 'Users'), time, button('Refresh', refresh)),
+    h('div', { class: 'heading' }, h('h1', {}, 'Users'), follower.mark, button('Refresh', refresh)),
     state,
     h('div', { role: 'search' }, filter),
     h('div', { class: 'browser' }, users.element, roles.element),
@@ -75,30 +64,52 @@ export function usersView(_monitor, signal) {
 }
 
 /**
+ * Reads the names of all users and roles, or only the user's own if the user may not list them.
+ * @param {AbortSignal} signal
+ * @returns {Promise<{users?: string[], roles?: string[], isOpen?: boolean, isOwn?: boolean}>}
+ */
+async function readNames(signal) {
+  try {
+    const { users } = await call('auth/user/list', {}, { signal });
+    const { roles } = await call('auth/role/list', {}, { signal });
+    const { enabled } = await call('auth/status', {}, { signal });
+    return { users, roles, isOpen: !enabled };
+  } catch (thrown) {
+    const name = session.login?.user;
+    if (ApiError.from(thrown).code !== Code.denied || !name) throw thrown;
+    const { roles } = await call('auth/user/get', { name }, { signal });
+    return { users: [name], roles, isOwn: true };
+  }
+}
+
+/**
  * Creates a card that lists names, and reads the details of those on the current page.
  * @param {string} title
  * @param {string} noun
- * @param {(name: string, signal: AbortSignal) => Promise<Child>} describe
+ * @param {object} options
+ * @param {(name: string, signal: AbortSignal) => Promise<Child>} options.describe
+ * @param {() => unknown} options.failed Called if another page or another filter cannot be shown.
  * @param {AbortSignal} signal
  */
-function namesCard(title, noun, describe, signal) {
+function namesCard(title, noun, { describe, failed }, signal) {
   const [count, content] = [h('span', { class: 'muted' }), h('div', {}, empty('Loading…'))];
-  const pager = new Pager(render);
+  const update = () => render().catch(failed);
+  const pager = new Pager(update);
   /** @type {string[] | undefined} */
   let names;
   let [wanted, reading] = ['', new AbortController()];
 
   async function render() {
     if (!names) return;
+    contact.requireLeader();
     reading.abort();
     reading = new AbortController();
     const limit = AbortSignal.any([signal, reading.signal]);
     const matching = names.filter((name) => name.toLowerCase().includes(wanted));
-    const row = async (/** @type {string} */ name) => {
-      const failed = (/** @type {unknown} */ error) => h('span', { class: 'muted' }, ApiError.from(error).message);
-      return h('li', {}, h('strong', {}, name), await describe(name, limit).catch(failed));
-    };
-    const rows = await Promise.all(pager.of(matching).map(row));
+    const row = async (/** @type {string} */ name) => h('li', {}, h('strong', {}, name), await describe(name, limit));
+    const rows = await Promise.all(pager.of(matching).map(row)).catch((error) =>
+      limit.aborted ? [] : Promise.reject(error),
+    );
     if (limit.aborted) return;
     patch(count, plural(names.length, noun));
     const nothing = () => empty(wanted ? `No ${noun} matches the filter` : `There are no ${noun}s`);
@@ -110,7 +121,7 @@ function namesCard(title, noun, describe, signal) {
     /** @param {string[]} all */
     show(all) {
       names = all;
-      void render();
+      return render();
     },
     clear() {
       names = undefined;
@@ -121,7 +132,7 @@ function namesCard(title, noun, describe, signal) {
     /** @param {string} text */
     filter(text) {
       wanted = text.trim().toLowerCase();
-      void render();
+      void update();
     },
   };
 }
@@ -131,7 +142,8 @@ function namesCard(title, noun, describe, signal) {
  * @param {AbortSignal} signal
  */
 async function rolesOf(name, signal) {
-  const { roles = [] } = await call('auth/user/get', { name }, { signal });
+  // The user may just have been deleted. With `base`, that error does not end the login.
+  const { roles = [] } = await call('auth/user/get', { name }, { base: home.base, signal });
   const badges = roles.map((label) => badge({ label, tone: label === 'root' ? 'warn' : 'accent' }));
   return roles.length ? h('div', { class: 'badges' }, badges) : h('span', { class: 'muted' }, 'No roles');
 }

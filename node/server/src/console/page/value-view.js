@@ -164,7 +164,7 @@ export function createValueView(signal) {
      * @param {Version[]} history
      */
     show(kv, history) {
-      const isSame = kv.mod_revision === shown?.mod_revision;
+      const isSame = kv.mod_revision === shown?.mod_revision && kv.value === shown.value;
       const listed = history.filter((it) => it.version && String(it.revision) !== kv.mod_revision);
       if (isSame && listed.length === others.length && listed.every((it, at) => it === others[at])) return;
       const [selected, couldCompare] = [other.value, other.length > 0];

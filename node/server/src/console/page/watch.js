@@ -6,11 +6,13 @@ import { prefixRange } from './bytes.js';
 
 /** @import {Bytes, Header, WatchEvent} from './types.js' */
 
+/** @typedef {'busy' | 'compacted'} Gap Why changes are skipped. */
+
 /**
  * @typedef {object} Listener
  * @property {(revision: bigint) => void} opened Called whenever the watch starts or resumes.
  * @property {(events: WatchEvent[]) => void} changed
- * @property {() => void} skipped Called if some changes will not be reported.
+ * @property {(reason: Gap) => void} skipped Called if some changes will not be reported.
  * @property {(error: ApiError) => void} failed Called before the watch is retried.
  */
 
@@ -37,14 +39,15 @@ const DENIED_MS = 10_000;
  * @param {Bytes} prefix
  * @param {Listener} listener
  * @param {AbortSignal} signal
+ * @returns {() => void} A function that replaces the connection.
  */
 export function watch(prefix, listener, signal) {
   const { start, end } = prefixRange(prefix);
   /** The next revision to report, or 0 for the current one. */
   let next = 0n;
-  const skip = () => {
+  const skip = (/** @type {Gap} */ reason) => {
     next = 0n;
-    listener.skipped();
+    listener.skipped(reason);
   };
 
   /** @param {AbortSignal} closed */
@@ -52,10 +55,10 @@ export function watch(prefix, listener, signal) {
     const create = { key: btoa(start), range_end: btoa(end), start_revision: String(next), fragment: true };
     const response = await post(home.base, 'watch', { create_request: create }, closed);
     for await (const line of lines(response)) {
-      if (line === undefined) return skip();
+      if (line === undefined) return skip('busy');
       const { result, error } = /** @type {Message} */ (JSON.parse(line));
       if (!result) throw new ApiError(error?.code ?? Code.unknown, error?.message ?? 'invalid reply');
-      if (result.compact_revision) return skip();
+      if (result.compact_revision) return skip('compacted');
       if (result.canceled) {
         throw new ApiError(Code.unknown, result.cancel_reason?.replace(/^.*desc = /, '') ?? 'canceled');
       }
@@ -72,8 +75,9 @@ export function watch(prefix, listener, signal) {
     }
   }
 
+  let attempt = new AbortController();
   void repeat(RETRY_MS, signal, async () => {
-    const attempt = new AbortController();
+    attempt = new AbortController();
     // Browsers allow only six HTTP/1.1 connections per server, so a hidden tab must not hold one.
     document.addEventListener('visibilitychange', () => attempt.abort(), { signal: attempt.signal });
     const closed = AbortSignal.any([signal, attempt.signal, home.switched.signal]);
@@ -88,6 +92,7 @@ export function watch(prefix, listener, signal) {
       attempt.abort();
     }
   });
+  return () => attempt.abort();
 }
 
 /**

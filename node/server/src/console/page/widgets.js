@@ -96,6 +96,18 @@ export function notice(tone, ...content) {
 }
 
 /**
+ * Reports a failed read: above the earlier result if there is one, and otherwise in its place. The element exists
+ * even without an error, so that the elements after it keep their positions.
+ * @param {string} subject For example "The quotas".
+ * @param {{value?: unknown, error?: Error}} result
+ */
+export function failure(subject, { value, error }) {
+  if (!error) return h('div');
+  if (value === undefined) return empty('Not available', error.message);
+  return h('div', {}, notice('bad', `${subject} cannot be updated: ${error.message}.`));
+}
+
+/**
  * Creates the placeholder for a list without entries.
  * @param {string} title
  * @param {(Child | Child[])[]} content
