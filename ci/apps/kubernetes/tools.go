@@ -2,5 +2,8 @@
 
 package main
 
-// What ci/apps/kubernetes.sh builds.
-import _ "k8s.io/kubernetes/cmd/kube-apiserver"
+// The programs that ci/lib/needs.sh builds.
+import (
+	_ "k8s.io/kubernetes/cmd/kube-apiserver"
+	_ "k8s.io/kubernetes/cmd/kube-controller-manager"
+)
