@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
-# Runs the programs of docs/guides/programs.md on three members, and kills the leader while they work. The versions and
-# the configuration files come from that page, and the scenarios are in ci/apps/scenarios/. kubeadm needs root.
-#   ci/apps/run.sh [patroni|patroni-v2|coredns|traefik|vault|kubeadm ...]     the default is all programs
+# Runs the programs of docs/guides/programs.md on three members, and kills the leader or restores a backup while they work.
+# The versions and the configuration files come from that page, and the scenarios are in ci/apps/scenarios/. kubeadm needs root.
+#   ci/apps/run.sh [patroni|patroni-v2|patroni-restore|coredns|traefik|vault|vault-restore|kubeadm ...]     the default is all
 #   QUORATE_BIN: the server, with quoratectl beside it (default: a release build). To find out whether a failure also
-#                occurs without Quorate, name etcd, with etcdctl beside it. patroni-v2 needs etcd 3.5 for that.
+#                occurs without Quorate, name etcd, with etcdctl beside it. patroni-v2 needs etcd 3.5 for that, and the
+#                restores are skipped.
 # The programs are installed under target/. Each scenario runs in its own namespaces, so it cannot reach the network and
 # leaves no process behind. A scenario that lacks a tool is skipped. With QUORATE_CI=1, that is a failure.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-all=(patroni patroni-v2 coredns traefik vault kubeadm)
+all=(patroni patroni-v2 patroni-restore coredns traefik vault vault-restore kubeadm)
 [ $# -gt 0 ] || set -- "${all[@]}"
 for program; do
   if [[ " ${all[*]} " != *" $program "* ]]; then
@@ -53,9 +54,13 @@ run() {
     export KUBERNETES_VERSION QUORATE_BIN=$server
     exec ci/deploy/kubeadm.sh --failover
   fi
+  [[ $1 != *-restore || $client = */quoratectl ]] || skip "quoratectl, because etcd has no online restore"
   case $1 in
     patroni) need_listed postgresql patroni ;;
     patroni-v2) need_listed postgresql patroni; need etcd-3.5; PATH=$etcds/3.5:$PATH ;;
+    # This version ignores a canceled watch, and lists its keys again only if the stream ends.
+    patroni-restore) need_listed postgresql; need patroni==4.0.6 ;;
+    vault-restore) need_listed vault ;;
     coredns) need dig; need_listed coredns ;;
     *) need_listed "$1" ;;
   esac

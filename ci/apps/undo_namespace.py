@@ -58,8 +58,8 @@ def contents() -> dict[str, Any]:
 
 
 def play_kubelet() -> None:
-    """Runs the controller manager, with its default controllers, while its manifest exists."""
-    flags = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --kube-api-qps=200"
+    """Runs the controller manager, with its default controllers, while its manifest exists. Restarts it if it exits."""
+    flags = "--kubeconfig=kubeconfig --secure-port=0 --kube-api-qps=200"
     while True:
         if MANIFEST.exists():
             with spawn(["kube-controller-manager", *flags.split()], Path("kube-controller-manager.log")) as process:

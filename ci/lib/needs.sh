@@ -63,8 +63,8 @@ need() {
         from_go ci/etcd/3.7 test -c -o "$target/etcd-suites/robustness.test" ./robustness
         ;;
       kubernetes) kubernetes "${KUBERNETES_VERSION:-1.34.3}" ;;
-      newest-kube-apiserver)
-        from_go ci/apps/kubernetes build -o "$target/kubernetes/" k8s.io/kubernetes/cmd/kube-apiserver
+      newest-kube-apiserver | newest-kube-controller-manager)
+        from_go ci/apps/kubernetes build -o "$target/kubernetes/" "k8s.io/kubernetes/cmd/${name#newest-}"
         PATH=$target/kubernetes:$PATH
         ;;
       helm) from_conda "kubernetes-helm=${HELM_VERSION:-4.2.0}" ;;
@@ -92,7 +92,7 @@ need() {
       seaweedfs) from_conda seaweedfs==4.18 ;;
       actionlint) from_conda actionlint==1.7.12 ;;
       coredns==* | postgresql==* | traefik==* | vault==*) from_conda "$name" ;;
-      patroni==*) from_pypi patroni --constraint ci/apps/scenarios/constraints.txt "patroni[etcd3,psycopg3]==${name#*==}" ;;
+      patroni==*) from_pypi "patroni-${name#*==}" --constraint ci/apps/scenarios/constraints.txt "patroni[etcd3,psycopg3]==${name#*==}" ;;
       python-etcd)
         # Its tests call assertEquals, which Python 3.12 has removed.
         from_conda python=3.11

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Functions for the two scenarios with Patroni. Source this file before ci/apps/scenarios/common.sh, which changes the directory.
+# Functions for the scenarios with Patroni. Source this file before ci/apps/scenarios/common.sh, which changes the directory.
 # Node N is named pgN, reads pgN.yml, and listens on 127.0.0.1N.
 
 # api NODE PATH FILTER: prints a part of a reply from Patroni's REST API.
