@@ -1,15 +1,31 @@
 """Reads the table of jobs. The comment at the top of ci/jobs.toml explains the fields."""
 
+import glob
+import re
 import tomllib
 from dataclasses import dataclass, field, replace
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
 
 TIERS = ("merge", "release", "nightly")
+# The name that selects the jobs which a change affects.
+CHANGED = "changed"
 
 
 class TableError(Exception):
     """The table cannot be read, or one of its rows is wrong."""
+
+
+@cache
+def compile_path(path: str) -> re.Pattern[str]:
+    either = (glob.translate(pattern, recursive=True, include_hidden=True) for pattern in (path, f"{path}/**"))
+    return re.compile("|".join(either))
+
+
+def matches(path: str, file: str) -> bool:
+    """Returns whether one of a job's paths matches the file, or a directory above it."""
+    return bool(compile_path(path).match(file))
 
 
 @dataclass(frozen=True)
@@ -19,6 +35,7 @@ class Job:
     minutes: float
     command: str
     needs: list[str] = field(default_factory=list)
+    paths: list[str] = field(default_factory=list)
     size: dict[str, str | int] = field(default_factory=dict)
     background: bool = False
     together: bool = False
@@ -30,12 +47,15 @@ class Job:
         rules = {
             # The job that tests the packages is older than the tier of the same name.
             "a job cannot have the name of a tier": self.name not in TIERS or self.name == "release",
+            f"a job cannot be named {CHANGED}": self.name != CHANGED,
             f"tier must be {' or '.join(TIERS)}": self.tier in TIERS,
             "minutes must be a positive number": isinstance(self.minutes, int | float) and self.minutes > 0,
             "command must be a string": isinstance(self.command, str),
             "description must be a string": isinstance(self.description, str),
             "needs must be a list of names": isinstance(self.needs, list)
             and all(isinstance(need, str) for need in self.needs),
+            "paths must be a list of strings": isinstance(self.paths, list)
+            and all(isinstance(path, str) for path in self.paths),
             "size must have the keys full and reduced": isinstance(self.size, dict)
             and set(self.size) in (set(), {"full", "reduced"}),
             "background must be true or false": isinstance(self.background, bool),
@@ -47,6 +67,14 @@ class Job:
         for rule, holds in rules.items():
             if not holds:
                 raise ValueError(rule)
+
+    @cached_property
+    def scripts(self) -> list[str]:
+        """The files under ci/ that the command names."""
+        return re.findall(r"\bci/[\w/.-]+", self.command)
+
+    def is_selected_by(self, file: str) -> bool:
+        return any(matches(path, file) for path in [*self.paths, *self.scripts])
 
 
 def runs(name: str, row: dict[str, Any]) -> list[Job]:
@@ -65,14 +93,17 @@ def runs(name: str, row: dict[str, Any]) -> list[Job]:
     return [*found, job]
 
 
-def load(path: Path) -> list[Job]:
-    """Returns the jobs in the order of the table."""
+def read_rows(path: Path) -> dict[str, Any]:
     try:
-        rows = tomllib.loads(path.read_text("utf-8-sig"))
+        return tomllib.loads(path.read_text("utf-8-sig"))
     except (OSError, ValueError) as error:
         raise TableError(f"{path}: {error}") from error
+
+
+def load(path: Path) -> list[Job]:
+    """Returns the jobs in the order of the table."""
     jobs = []
-    for name, row in rows.items():
+    for name, row in read_rows(path).items():
         try:
             jobs += runs(name, row)
         except (TypeError, ValueError) as error:

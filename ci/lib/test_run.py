@@ -47,6 +47,27 @@ class Runner(unittest.TestCase):
         (self.out / name).write_text(f"#!/bin/sh\n{script}\n")
         (self.out / name).chmod(0o755)
 
+    def git(self, *arguments: str) -> None:
+        identity = ["-c", "user.name=Test", "-c", "user.email=test@example.com"]
+        subprocess.run(["git", *identity, *arguments], cwd=self.out, env=self.env, check=True, capture_output=True)
+
+    def commit(self, rows: str, *files: str) -> None:
+        """Commits the table and these files, which are created or changed. The first call creates the repository."""
+        (self.out / "jobs.toml").write_text(rows)
+        self.edit(*files)
+        self.git("init", "--initial-branch=main")
+        self.git("add", "jobs.toml", *files)
+        self.git("commit", "--message=Edit")
+
+    def edit(self, *files: str) -> None:
+        for path in (self.out / file for file in files):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with path.open("a") as file:
+                file.write("edited\n")
+
+    def changed(self, rows: str, *flags: str) -> list[str]:
+        return re.findall(r"(?m)^(\S+) +\w+ +\d+ min", self.expect(0, rows, "changed", "--list", *flags))
+
     def orphan_has_ended(self) -> bool:
         return not Path("/proc", (self.out / "pid").read_text().strip()).exists()
 
@@ -76,6 +97,56 @@ class Runner(unittest.TestCase):
         rows = row("a", "touch $OUT/edit") + row("b", "rm $OUT/edit")
         for _ in range(2):
             self.assertEqual(self.expect(0, rows, "merge", "--resume").count("not recorded"), 2)
+
+    def test_files_select_the_jobs_of_their_paths(self) -> None:
+        rows = row("directory", "true", 'paths = ["core"]\nmerge = {}', tier="nightly")
+        rows += row("module", "true", 'paths = ["*/src/lease*"]') + row("script", "true || ci/test.sh")
+        self.commit(rows, "core/src/lease.rs", "core-2/lib.rs")
+        for file, expected in (
+            ("core/src/lease.rs", ["directory", "module"]),
+            ("core/.ä b", ["directory"]),
+            ("node/src/lease/timer.rs", ["module"]),
+            ("node/member/src/lease.rs", []),
+            ("core-2/lib.rs", []),
+            ("ci/test.sh", ["script"]),
+        ):
+            self.edit(file)
+            self.assertEqual(self.changed(rows), expected, file)
+            self.git("stash", "--include-untracked")
+
+    def test_the_changes_are_those_since_the_branch_has_left_its_base(self) -> None:
+        rows = "".join(row(name, "true", f'paths = ["{name}"]') for name in "abcd")
+        self.commit(rows, "a", "b")
+        self.git("branch", "work")
+        self.commit(rows, "a")
+        self.git("switch", "work")
+        self.git("mv", "b", "c")
+        self.commit(rows)
+        self.assertEqual(self.changed(rows), ["b", "c"])
+        self.assertEqual(self.changed(rows, "--base=HEAD"), [])
+        self.assertEqual(self.changed(rows + "background = true\n" + row("e", "true"), "--base=HEAD"), ["d", "e"])
+        self.git("update-ref", "refs/remotes/origin/main", "HEAD")
+        self.assertEqual(self.changed(rows), [])
+        self.assertIn("check --base", self.expect(2, rows, "changed", "--base=missing"))
+
+    def test_affected_jobs_run_at_their_reduced_size(self) -> None:
+        rows = row("a", 'echo "size $size"; false', 'paths = ["src"]\nsize = { full = 2, reduced = 1 }') + row(
+            "b", "true"
+        )
+        self.commit(rows)
+        self.assertEqual(self.expect(0, rows, "changed"), "ci/run: no change affects a job\n")
+        self.edit("src/lib.rs")
+        self.assertRegex(
+            self.expect(1, rows, "changed"), r"(?s)a is affected by src/lib.rs\n.*size 1\n.*\na +FAILED[^\n]*\n$"
+        )
+
+    def test_the_lint_reports_files_without_a_job_and_paths_without_a_file(self) -> None:
+        self.commit(row("a", "true", 'paths = ["**", "jobs.toml", "src", "moved"]'), "src/lib.rs", "new.sh")
+        command = [REPOSITORY / "ci/lint/job-paths.py", self.out / "jobs.toml"]
+        result = subprocess.run(command, env=self.env, capture_output=True, text=True, check=False)
+        self.assertEqual(result.returncode, 1)
+        problems = [line.partition(":")[0] for line in result.stderr.splitlines()]
+        self.assertEqual(problems, ["new.sh selects no job", "moved matches no tracked file"])
 
     def test_sizes_and_seeds(self) -> None:
         rows = row("a", 'seeds "$size"', "size = { full = 100, reduced = 2 }")
@@ -192,6 +263,9 @@ class Runner(unittest.TestCase):
             (row("a", "true", tier="weekly"), "a", "job a: tier must be"),
             (row("a", "true", "need = []"), "a", "'need'"),
             (row("a", "true", "size = { full = 1 }"), "a", "size must have"),
+            (row("a", "true", 'paths = "core"'), "a", "paths must be"),
+            (row("changed", "true"), "changed", "cannot be named"),
+            (row("a", "true"), "--base=main", "--base needs"),
             (row("a", "true", "description = 1"), "a", "description must be"),
             (row("a", "true", "release = {}"), "a", "release must be an earlier tier"),
             (row("a", "true", 'merge = { command = "x" }', tier="nightly"), "a", "the same command"),
@@ -205,7 +279,7 @@ class Runner(unittest.TestCase):
             subprocess.run(["bash", "-n", "-c", job.command], check=True)
             self.assertRegex(job.description, r"^[A-Z].*\.$", f"{job.name} needs a sentence as its description")
             self.assertEqual(bool(job.size), "$size" in job.command, job.name)
-            for path in re.findall(r"\bci/[\w/.-]+", job.command):
+            for path in job.scripts:
                 self.assertTrue((REPOSITORY / path).exists(), path)
 
 

@@ -32,6 +32,9 @@ done
 step "releases"
 ci/lint/versions.py
 
+step "paths of the jobs"
+ci/lint/job-paths.py
+
 step "lints"
 cargo clippy --workspace --features quorate-sim/grpc --all-targets --locked -- -D warnings
 
