@@ -127,7 +127,7 @@ for (const hasMetrics of [true, false]) {
         }
         await member.put('discarded', 'three');
         await see(page, '.changes', 'three');
-        await quoratectl(member, 'restore', backup, '--yes', '--no-save');
+        await quoratectl(member, 'restore', backup, '--yes', '--no-save', '--pause', '1s');
         await see(page, '.detail', /This key does not exist.*(have been compacted|No older version)/s);
         assert.deepEqual(await versions(page), []);
         await see(page, '.listing footer', '1 key');

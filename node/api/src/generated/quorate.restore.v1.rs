@@ -90,14 +90,11 @@ pub struct RestoreResponse {
     /// If STAGING or PAUSED, whether any client holds a lease or a watch.
     #[prost(bool, tag = "9")]
     pub has_sessions: bool,
-    /// The revision at which the latest restore has replaced the data, or 0.
-    #[prost(int64, tag = "10")]
-    pub restored_revision: i64,
     /// Whether any restore has paused the cluster.
-    #[prost(bool, tag = "11")]
+    #[prost(bool, tag = "10")]
     pub is_paused: bool,
     /// The distinct TTLs of the leases, in seconds, up to a minute. Replies to StageRestore omit them.
-    #[prost(int64, repeated, tag = "12")]
+    #[prost(int64, repeated, tag = "11")]
     pub lease_ttls: ::prost::alloc::vec::Vec<i64>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -40,6 +40,8 @@ fn refresh(server: &Server) {
     metrics.revision.set(state.view.revision().0);
     metrics.compact_revision.set(state.view.compacted().0);
     metrics.restored_revision.set(state.view.restore().revision().map_or(0, |revision| revision.0));
+    metrics.restore_awaited.set(state.view.restore().is_awaited().into());
+    metrics.restore_paused.set(state.view.restore().is_paused().into());
     metrics.auth_revision.set(signed(state.view.auth().revision().0));
     if !state.view.is_unloaded() {
         metrics.keys.set(signed(state.view.keys()));

@@ -49,7 +49,7 @@ impl Reporter {
         Self {
             member,
             applied: Mutex::new(AppliedReporter::new(&metrics, slow)),
-            restores: Mutex::new(RestoreReporter::new(&metrics, restores)),
+            restores: Mutex::new(RestoreReporter::new(restores)),
             metrics,
             directory,
             heartbeat,
@@ -114,7 +114,7 @@ impl Observer for Reporter {
     fn applier_reported(&self, took: Duration, counts: &Figures, reports: &[replica::io::Input]) {
         let is_leader = || self.is_leader();
         self.applied.lock().expect("no holder panics").turn(&self.metrics, took, counts, reports, is_leader);
-        self.restores.lock().expect("no holder panics").turn(&self.metrics, reports);
+        self.restores.lock().expect("no holder panics").turn(reports);
         for report in reports {
             if let replica::io::Input::Receive { from, message: replica::PeerMessage::SnapshotAck { .. } } = report {
                 warn!(to = %from, "canceled a snapshot transfer because it kept too much old data on disk");

@@ -1,4 +1,4 @@
-//! Logs the steps of online restores, and shows in the metrics whether the cluster serves data.
+//! Logs the steps of online restores.
 
 use quorate_core::replica::io::Input;
 use quorate_core::restore::{Failure, State, Status};
@@ -6,21 +6,18 @@ use quorate_member::lifecycle::{Gate, Phase};
 use tokio::sync::watch::Receiver;
 use tracing::warn;
 
-use crate::telemetry::metrics::Metrics;
-
 /// Compares each applied state with the one before it.
 pub(super) struct RestoreReporter {
     reported: State,
 }
 
 impl RestoreReporter {
-    pub(super) fn new(metrics: &Metrics, state: &State) -> Self {
-        measure(metrics, state);
+    pub(super) fn new(state: &State) -> Self {
         Self { reported: state.clone() }
     }
 
     /// Records a turn of the applier.
-    pub(super) fn turn(&mut self, metrics: &Metrics, reports: &[Input]) {
+    pub(super) fn turn(&mut self, reports: &[Input]) {
         for report in reports {
             let (state, index) = match report {
                 Input::Applied { applied, .. } => (applied.restores.state(), applied.index),
@@ -28,7 +25,6 @@ impl RestoreReporter {
                 _ => continue,
             };
             if *state != self.reported {
-                measure(metrics, state);
                 self.log(state, index.0);
                 self.reported = state.clone();
             }
@@ -55,11 +51,6 @@ impl RestoreReporter {
             warn!(index, "a restore has paused the cluster; serving no data until it ends");
         }
     }
-}
-
-fn measure(metrics: &Metrics, state: &State) {
-    metrics.restore_awaited.set(state.is_awaited().into());
-    metrics.restore_paused.set(state.is_paused().into());
 }
 
 /// Asks for a restore if the cluster awaits one. It first waits until the member has caught up, because the state of a
