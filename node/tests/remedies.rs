@@ -21,7 +21,8 @@ fn a_member_starts_once_its_port_is_free() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = cluster(folder.path(), 1).remove(0);
     let other = TcpListener::bind(("127.0.0.1", node.client_port)).unwrap();
-    refuses(&mut node, &format!("Stop the process that listens on 127.0.0.1:{}", node.client_port));
+    let remedy = format!("Stop the process that listens on 127.0.0.1:{}", node.client_port);
+    refuses(&mut node, &remedy);
     drop(other);
     node.start_and_wait();
 }
