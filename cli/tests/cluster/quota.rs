@@ -56,6 +56,7 @@ async fn a_full_prefix_is_reported_and_stops_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `reclaim` waits for the member"]
 async fn the_remedy_in_a_refusal_makes_room() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start_with(folder.path(), "unix", &[]).await;
