@@ -70,6 +70,8 @@ pub(crate) struct Pace {
 impl Pace {
     /// Below this pace, another endpoint is worth trying.
     pub(crate) const FAST: Self = Self { bytes: 1 << 20, window: Duration::from_secs(10) };
+    /// A paused cluster must not wait long for a member that hangs.
+    pub(crate) const PAUSED: Self = Self { bytes: 1, window: Duration::from_secs(8) };
     /// Any download that makes progress.
     pub(crate) const ANY: Self = Self { bytes: 1, window: Duration::from_secs(60) };
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
+use quorate_api::quorate::quota::v1::SetQuotaRequest;
 use quorate_launcher::programs::command;
 use quorate_storage::restore::{Restore, restore};
 use tokio_stream::StreamExt as _;
@@ -97,6 +98,11 @@ async fn members_that_are_restored_again_reuse_no_counter() {
     let mut seen = write(&nodes[0]).await;
     // The second backup has a revision from the clock, and is restored twice.
     for starts in 2..=4 {
+        if starts == 3 {
+            // A prefix quota raises the feature level at which the restored store begins.
+            let quota = SetQuotaRequest { prefix: "q".into(), each: false, limit_bytes: 1 };
+            unary(nodes[0].channel().await, "", quota).await.unwrap();
+        }
         if starts < 4 {
             save(&nodes[0], &file).await;
         }

@@ -81,7 +81,7 @@ async fn show_renewals(context: &Context, session: &Session) -> Result<Loss> {
         thirds.set_missed_tick_behavior(MissedTickBehavior::Skip);
         thirds.reset();
         while renewals.changed().await.is_ok() {
-            let response = renewals.borrow_and_update().response.clone();
+            let response = renewals.borrow_and_update().response;
             context.printer.show(&KeepAlive(response))?;
             thirds.tick().await;
             renewals.mark_unchanged();

@@ -130,6 +130,29 @@ async fn the_revision_comes_from_the_clock_only_if_the_backup_is_of_a_lost_clust
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rebuilt_cluster_that_has_compacted_takes_the_revision_from_the_clock() {
+    let ((lost, _lost), (home, _server)) = tokio::join!(start(&[]), start(&[]));
+    lost.run_all(&format!("put k lost; snapshot save {}/lost.db", home.path().display()));
+    home.run_all("put k 1; put k 2; compaction 3");
+    let report: Value = serde_json::from_str(&home.stdout("restore lost.db --yes -w json")).unwrap();
+    assert!(report["revision"].as_i64() > Some(1 << 40), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_and_undo_plans_notice_a_restore_that_only_removes_keys() {
+    let (home, _server) = start(&[]).await;
+    home.run_all("put k v; put gone v; snapshot save backup.db; put later v; snapshot save newer.db");
+    home.run_all("restore backup.db --yes");
+    home.check("snapshot save newer.db", 1, "a backup has been restored");
+    home.run_all("del gone; undo gone --revisions 1 --plan plan.json; restore backup.db --yes");
+    home.check(
+        "undo gone --revisions 1 --plan plan.json --apply --accept-compacted",
+        1,
+        "has been restored or rebuilt",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restored_lease_keeps_its_key_but_not_its_owner() {
     let (home, _server) = start(&[]).await;
     let granted = home.stdout("lease grant 600");

@@ -72,8 +72,9 @@ impl Replica {
     }
 
     fn is_needless(&self, pending: PendingBump) -> bool {
-        // Only a cluster with an older build stays at such a level, and its clients may be connected already.
-        let is_too_old = (BASELINE..LEVEL).contains(&self.level.active());
+        // Only a cluster with an older build stays at such a level, and its clients may be connected already. A backup
+        // with prefix quotas starts at the baseline itself.
+        let is_too_old = BASELINE < self.level.active() && self.level.active() < LEVEL;
         is_too_old || pending.command.only_at != Some(self.revision)
     }
 }

@@ -143,11 +143,11 @@ impl Replica {
 
     /// Returns the level to which a cluster at level `current` rises without a request, if all members support it.
     fn due_level(&self, current: FeatureLevel) -> Option<FeatureLevel> {
-        if current >= BASELINE {
-            return None;
-        }
         if let Some(level) = self.level_for_bump() {
             return Some(level);
+        }
+        if current >= BASELINE {
+            return None;
         }
         let supported = self.raft.feature_level_supported_by_all()?;
         if current == NEW_CLUSTER { Some(supported) } else { (supported >= BASELINE).then_some(BASELINE) }

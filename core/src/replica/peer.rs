@@ -194,7 +194,7 @@ pub enum LeaderReply {
     },
     /// The reply to [`LeaderRequest::Members`].
     Members(MembersReport),
-    /// The lease was not renewed, because a restore has paused the cluster.
+    /// The lease timers stand still, because a restore has paused the cluster.
     Paused,
 }
 

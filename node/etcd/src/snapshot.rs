@@ -62,6 +62,8 @@ mod names {
     pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
     pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
     pub(super) const INCARNATIONS: &[u8] = b"quorateIncarnations";
+    /// The revision of the latest online restore.
+    pub(super) const RESTORED: &[u8] = b"quorateRestored";
     pub(super) const QUOTAS: &[u8] = b"quorateQuotas";
     pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
     pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";

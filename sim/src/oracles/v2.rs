@@ -104,8 +104,10 @@ impl V2 {
         Ok(Ok(OperationResult::V3(Outcome::Done)))
     }
 
-    /// Replaces the nodes with those of `backup`, and clears the history of events.
-    pub(super) fn restore(&mut self, backup: &Model, lowest_index: u64) {
+    /// Replaces the nodes with those of `backup`, and clears the history of events. The restore has asked for revision
+    /// `lowest`, and its `newest` key has that revision.
+    pub(super) fn restore(&mut self, backup: &Model, lowest: u64, newest: u64) {
+        let lowest_index = if lowest == 0 { 0 } else { lowest.max((backup.index + lowest).saturating_sub(newest)) };
         if !self.model.is_unused() || !backup.is_unused() || lowest_index > 0 {
             self.model = Arc::new(self.model.replaced_by(backup, lowest_index));
             self.restores.push(self.model.index);

@@ -166,8 +166,13 @@ mod tests {
             |text: &str| Settings { recipients: text.split_whitespace().map(str::to_owned).collect(), retention_ms: 0 };
         let member =
             |id| Member { id, name: format!("m{id}"), is_learner: id == 3, answer: Err(Cause::of_own_error("silent")) };
-        let cluster =
-            Cluster { id: 1, members: (1..=3).map(member).collect(), endpoints: Vec::new(), alarms: Vec::new() };
+        let cluster = Cluster {
+            id: 1,
+            members: (1..=3).map(member).collect(),
+            endpoints: Vec::new(),
+            alarms: Vec::new(),
+            data_loss: None,
+        };
         // The flags are those of the leader, another voter and a learner.
         for (policy, flags, succeeds) in [
             ("new", ["new", "new", "old"], true),

@@ -1,9 +1,11 @@
 //! Describes what a restore would change, before it begins.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::{AuthStatusRequest, RangeRequest, StatusRequest};
-use quorate_api::quorate::restore::v1::RestoreStatusRequest;
+use quorate_api::quorate::restore::v1::{RestoreResponse, RestoreStatusRequest};
+use quorate_core::Incarnation;
 use quorate_core::restore::PAUSE_TIMEOUT;
 use quorate_etcd::go::format_duration;
 use quorate_member::client::backoff;
@@ -31,16 +33,25 @@ pub(super) struct Present {
     /// Whether the cluster awaits a restore, and therefore has nothing to lose.
     pub(super) is_awaiting: bool,
     pub(super) keys: u64,
-    pub(super) revision: i64,
+    /// The incarnations of the voters.
+    pub(super) incarnations: BTreeSet<Incarnation>,
+    revision: i64,
     has_auth: bool,
 }
 
 impl Present {
     /// Reads the cluster's state. Fails if it has no quorum, or cannot restore.
     pub(super) async fn read(client: &Client) -> Result<Self> {
-        let is_awaiting = awaits_restore(client).await?;
+        let RestoreResponse { awaits_restore: is_awaiting, incarnations, .. } = unpaused_status(client).await?;
+        let incarnations = incarnations.into_iter().map(Incarnation).collect();
         let header = client.status(StatusRequest {}).await.map_err(refusal)?.header.unwrap_or_default();
-        let empty = Self { cluster: header.cluster_id, is_awaiting, revision: header.revision, ..Self::default() };
+        let empty = Self {
+            cluster: header.cluster_id,
+            is_awaiting,
+            incarnations,
+            revision: header.revision,
+            ..Self::default()
+        };
         if is_awaiting {
             return Ok(empty);
         }
@@ -50,14 +61,14 @@ impl Present {
     }
 }
 
-/// Returns whether the cluster awaits a restore, once no other restore pauses it.
-async fn awaits_restore(client: &Client) -> Result<bool> {
+/// Returns the cluster's status, once no other restore pauses it.
+async fn unpaused_status(client: &Client) -> Result<RestoreResponse> {
     let began = Instant::now();
     let mut progress = None;
     for polls in 0.. {
         let reply = client.restore_status(RestoreStatusRequest { id: 0 }).await.map_err(refusal)?;
         if !reply.is_paused {
-            return Ok(reply.awaits_restore);
+            return Ok(reply);
         }
         if began.elapsed() > FOREIGN_PAUSE_MAX {
             break;

@@ -1,11 +1,11 @@
 //! Chooses the revision at which a restored cluster continues. It must be above every revision that a client has seen.
 
 use quorate_api::etcdserverpb::RangeRequest;
-use quorate_core::Revision;
+use quorate_api::mvccpb::KeyValue;
+use quorate_core::{Blob, Revision};
 use quorate_storage::restore::unseen_revision;
-use tonic::Code;
+use tonic::{Code, Status};
 
-use super::comparison::all_keys;
 use super::plan::Present;
 use super::refusal;
 use super::snapshot::Snapshot;
@@ -41,22 +41,29 @@ pub(super) async fn lowest(
 
 /// Returns whether the backup is an earlier state of the cluster, which therefore knows all revisions since then.
 ///
-/// A cluster that was rebuilt with the same flags has the same ID, so only its history can tell it from the lost one.
+/// A cluster that was rebuilt with the same flags has the same ID, so only its incarnations or its history tell it from the
+/// lost one.
 async fn has_served_since(client: &Client, snapshot: &Snapshot, present: &Present) -> Result<bool> {
-    if present.is_awaiting || present.revision < snapshot.newest.0 {
+    // The archive may have grown since `present` was read.
+    if present.is_awaiting || read(client, "health".into(), 0).await.map_err(refusal)?.0 < snapshot.newest {
         return Ok(false);
     }
-    let revision = snapshot.revision.0;
-    let keys = match client.range(RangeRequest { revision, count_only: true, ..all_keys() }).await {
-        Ok(reply) => reply.count.unsigned_abs(),
-        // The cluster has compacted that revision, so it has been in use for a while.
-        Err(status) if status.code() == Code::OutOfRange => return Ok(true),
-        Err(status) => return Err(refusal(status)),
-    };
-    let Some(last) = snapshot.last_written()?.filter(|_| keys == snapshot.keys) else {
-        return Ok(keys == snapshot.keys);
-    };
-    let request = RangeRequest { key: last.key.0, revision, ..RangeRequest::default() };
-    let found = client.range(request).await.map_err(refusal)?.kvs.pop();
-    Ok(found.is_some_and(|kv| kv.mod_revision == last.mod_revision.0 && kv.value == last.value.0))
+    if !snapshot.incarnations.is_disjoint(&present.incarnations) {
+        return Ok(true);
+    }
+    let Some(last) = snapshot.last_written()? else { return Ok(false) };
+    match read(client, last.key, snapshot.revision.0).await {
+        Ok((_, found)) => {
+            Ok(found.is_some_and(|kv| kv.mod_revision == last.mod_revision.0 && kv.value == last.value.0))
+        }
+        // That revision is compacted. Unless the file names other members, nothing suggests a lost cluster.
+        Err(status) if status.code() == Code::OutOfRange => Ok(snapshot.incarnations.is_empty()),
+        Err(status) => Err(refusal(status)),
+    }
+}
+
+/// Returns the cluster's revision, and `key` as it was at `revision`.
+async fn read(client: &Client, key: Blob, revision: i64) -> std::result::Result<(Revision, Option<KeyValue>), Status> {
+    let mut reply = client.range(RangeRequest { key: key.0, revision, ..RangeRequest::default() }).await?;
+    Ok((Revision(reply.header.unwrap_or_default().revision), reply.kvs.pop()))
 }

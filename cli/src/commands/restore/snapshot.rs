@@ -1,12 +1,13 @@
 //! A verified snapshot file, and the chunks in which a restore sends it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use quorate_core::request::KeyValue;
 use quorate_core::restore::{Chunk, Size};
 use quorate_core::store::Backup;
-use quorate_core::{Blob, LogIndex, Revision, Term};
+use quorate_core::{Blob, Incarnation, LogIndex, Revision, Term};
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 use quorate_storage::snapshot_file::{DiskFile, FileError};
 use tokio::sync::mpsc;
@@ -30,6 +31,8 @@ pub(super) struct Snapshot {
     pub(super) time: Option<String>,
     pub(super) has_auth: bool,
     pub(super) has_v2_auth: bool,
+    /// The incarnations of the voters that the file names.
+    pub(super) incarnations: BTreeSet<Incarnation>,
     /// See [`Backup::largest`].
     pub(super) largest: Option<(Blob, usize)>,
     /// The number of keys whose lease does not exist.
@@ -66,6 +69,7 @@ impl Snapshot {
             time: None,
             has_auth: import.auth.enabled,
             has_v2_auth: v2.auth().is_enabled(),
+            incarnations: file.incarnations()?,
             largest: backup.largest(),
             detached: backup.detached(),
             exit_on_signal: None,

@@ -127,7 +127,7 @@ impl UndoFile {
         let mut paths = times.map(|time| self.directory.join(file_name(PREFIX, time, self.cluster)));
         let path = paths.find(|path| !path.exists()).expect("the times are endless");
         let mut draft = Draft::create(self.part(), &path)?;
-        draft.fill(member, Some(Pace::ANY)).await?;
+        draft.fill(member, Some(Pace::PAUSED)).await?;
         draft.verify(Some(revision)).await?;
         draft.publish()?;
         Ok(path)

@@ -1,12 +1,13 @@
 //! Refuses a saved plan from before a restore. The cluster keeps its ID, but the plan's revisions then name other changes.
 
 use quorate_api::etcdserverpb::StatusRequest;
+use quorate_api::quorate::restore::v1::RestoreStatusRequest;
 
 use super::plan::{Plan, Step};
 use crate::failure::{Failure, Result};
 use crate::history::{History, Span, is_same};
 
-/// The assumed length of the log if the user may not read it. It is half of the smallest default bump of a restore.
+/// The assumed length of the log if the user may not read it. It is half of the smallest default bump of an offline restore.
 const ENTRIES_ASSUMED: u64 = 500_000_000;
 
 /// Checks that the cluster, which is at revision `head`, still has the history from which `plan` was made for `span`.
@@ -17,7 +18,9 @@ pub(super) async fn check(history: &History, span: Span, plan: &Plan, head: i64)
     } else {
         // Every revision needs an entry of the log, except for those that a restore has skipped.
         let entries = history.client.status(StatusRequest {}).await.map_or(ENTRIES_ASSUMED, |it| it.raft_index);
-        head.abs_diff(plan.checked) <= entries
+        // An online restore may skip only one revision. etcd refuses this call, and has no such restores.
+        let status = history.client.silent_twin().restore_status(RestoreStatusRequest { id: 0 }).await;
+        head.abs_diff(plan.checked) <= entries && status.map_or(0, |it| it.restored_revision) <= plan.checked
     };
     if is_continued {
         return Ok(());

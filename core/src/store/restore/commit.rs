@@ -111,7 +111,9 @@ impl Builder<'_> {
         }
         // A watcher that is up to date waits for the next revision, so that one must be compacted too.
         let revision = lowest.max(view.revision.next().next()).max(stage.newest.next());
-        let lowest_v2_index = if replaces_lost_cluster { lowest.0.unsigned_abs() } else { 0 };
+        // The v2 index rises at least as far as the revision does, and also reaches a revision from the clock.
+        let v2_lead = v2.index().saturating_sub(stage.newest.0.unsigned_abs());
+        let lowest_v2_index = if replaces_lost_cluster { lowest.0.unsigned_abs() + v2_lead } else { 0 };
 
         self.writes.extend(row_keys.into_iter().map(rows::remove));
         if replaced_users {

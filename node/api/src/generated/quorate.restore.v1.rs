@@ -96,6 +96,12 @@ pub struct RestoreResponse {
     /// The distinct TTLs of the leases, in seconds, up to a minute. Replies to StageRestore omit them.
     #[prost(int64, repeated, tag = "11")]
     pub lease_ttls: ::prost::alloc::vec::Vec<i64>,
+    /// The revision at which the latest restore has replaced the data, or 0.
+    #[prost(int64, tag = "12")]
+    pub restored_revision: i64,
+    /// The incarnations of the voters. A snapshot file records them too, which tells a cluster from its rebuilt successor.
+    #[prost(uint64, repeated, tag = "13")]
+    pub incarnations: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -279,6 +279,9 @@ fn buckets(view: &View, position: &RaftPosition, incarnations: &[Incarnation]) -
     if !incarnations.is_empty() {
         insert(names::INCARNATIONS, incarnations.iter().flat_map(|it| it.0.to_be_bytes()).collect());
     }
+    if let Some(revision) = view.restore().revision() {
+        insert(names::RESTORED, revision.0.to_be_bytes().to_vec());
+    }
     if !view.quotas().all().is_empty() {
         insert(names::QUOTAS, codec::encode(view.quotas()).to_vec());
     }

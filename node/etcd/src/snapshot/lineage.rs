@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
-use quorate_core::Revision;
 use quorate_core::store::{Change, History as _};
+use quorate_core::{Incarnation, Revision};
 
 use super::{EtcdFile, SnapshotError, names};
 use crate::bolt::Source;
@@ -24,6 +24,9 @@ pub enum Discontinuity {
     /// A counter that only grows has decreased, or the revision has grown more than the log explains.
     #[error("the revision or the log position has gone back, or the revision has jumped")]
     Position,
+    /// An online restore lies between the snapshots.
+    #[error("a backup has been restored")]
+    Restored,
     /// The snapshots contradict each other.
     #[error("the same revisions have different data")]
     Data,
@@ -95,6 +98,10 @@ impl<S: Source> EtcdFile<S> {
             Ok(())
         })?;
 
+        if self.restored_at()? > Some(old_revision) {
+            return Ok(Some(Discontinuity::Restored));
+        }
+
         // Reconstruct the state at `old_revision` from this snapshot, as far as compaction allows.
         let (mut claimed, mut shares_key, mut agrees) = (Replay::default(), false, true);
         self.changes(&mut |change| {
@@ -137,12 +144,27 @@ impl<S: Source> EtcdFile<S> {
             && self.auth()?.revision >= old.auth()?.revision)
     }
 
-    /// Returns the encoded incarnations of the voters. Files of etcd and of earlier releases have none.
-    fn incarnations(&self) -> Result<BTreeSet<Vec<u8>>, SnapshotError> {
+    /// Returns the revision of the latest online restore, if the file records one.
+    fn restored_at(&self) -> Result<Option<Revision>, SnapshotError> {
+        let mut found = None;
+        self.each(names::META, |key, value| {
+            if key == names::RESTORED {
+                found = <[u8; 8]>::try_from(&value[..]).ok().map(|bytes| Revision(i64::from_be_bytes(bytes)));
+            }
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
+    /// Returns the incarnations of the voters. Files of etcd and of earlier releases have none.
+    ///
+    /// # Errors
+    /// Part of the file is malformed.
+    pub fn incarnations(&self) -> Result<BTreeSet<Incarnation>, SnapshotError> {
         let mut found = BTreeSet::new();
         self.each(names::META, |key, value| {
             if key == names::INCARNATIONS && !self.has_run_in_etcd()? {
-                found.extend(value.chunks(size_of::<u64>()).map(<[u8]>::to_vec));
+                found.extend(value.as_chunks().0.iter().map(|bytes| Incarnation(u64::from_be_bytes(*bytes))));
             }
             Ok(())
         })?;

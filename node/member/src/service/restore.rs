@@ -181,6 +181,8 @@ fn response(status: restore::Status, state: &ServerState<'_>) -> RestoreResponse
         header: Some(state.header_now()),
         awaits_restore: state.view.restore().is_awaited(),
         is_paused: state.view.restore().is_paused(),
+        restored_revision: state.view.restore().revision().map_or(0, |revision| revision.0),
+        incarnations: state.status.raft.config.voters.values().map(|incarnation| incarnation.0).collect(),
         chunk_bytes_max: state.settings.limits.message_bytes_max() - ENVELOPE_BYTES,
         ..RestoreResponse::default()
     };

@@ -33,6 +33,8 @@ impl Method for FinalizeRequest {
     type Reply = FinalizeResponse;
     type Context = ();
     const PATH: &'static str = "/quorate.upgrade.v1.Upgrade/Finalize";
+    /// A restore needs the latest level, even if the cluster has begun to await it before an upgrade.
+    const IS_SERVED_BEFORE_RESTORE: bool = true;
 
     fn access((): &()) -> Access<'_> {
         Access::Beforehand(Need::Root)

@@ -89,6 +89,10 @@ impl Call {
 
     fn next_step(&mut self, event: Event, state: &ServerState<'_>) -> Result<Step, Status> {
         match (event, mem::replace(&mut self.awaited, Awaited::Result)) {
+            // This member may be behind. No call may be refused after the restore has returned.
+            (Event::Received, _) if state.view.restore().is_paused() => {
+                Ok(self.ask(replica::io::Request::ReadIndex, Awaited::Read))
+            }
             (Event::Received, _) => match self.route.operation {
                 Operation::Keys(keys::Operation::Read { is_linearizable: true, .. }) => {
                     Ok(self.ask(replica::io::Request::ReadIndex, Awaited::Read))

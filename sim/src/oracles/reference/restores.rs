@@ -279,7 +279,7 @@ impl Reference {
         let old_leases = std::mem::replace(&mut self.ttls, ttls);
         self.lifetimes.restart(now, &backup.leases);
         self.limits = Arc::clone(&state.limits);
-        self.v2.restore(&state.v2, lowest.0.unsigned_abs());
+        self.v2.restore(&state.v2, lowest.0.unsigned_abs(), newest.0.unsigned_abs());
         Arc::make_mut(&mut self.alarms).retain(|alarm| alarm.kind != AlarmKind::NoSpace);
         let replaced_users = replaces_users || !self.monitor.enabled;
         if replaced_users {
