@@ -308,7 +308,7 @@ pub struct Summary {
     pub(crate) state: Arc<State>,
     /// See [`View::is_unused`](crate::store::View::is_unused).
     pub(crate) is_unused: bool,
-    /// Whether this member has watchers. The store does not know them, so its caller sets this.
+    /// Whether this member has watchers during a restore. The store does not know them, so its caller sets this.
     pub has_watchers: bool,
 }
 

@@ -396,13 +396,13 @@ fn restored_leases_get_distinct_new_ids() {
     let leases = [1, 2, -1, i64::MAX, i64::MIN, (id >> 1).cast_signed()].map(LeaseId);
     let renamed = std::collections::BTreeSet::from(leases.map(|lease| restore::restored_lease(id, lease)));
     assert_eq!(renamed.len(), leases.len());
-    assert!(!renamed.contains(&LeaseId(0)) && !renamed.contains(&LeaseId(1)));
+    assert!(leases.iter().all(|lease| ![LeaseId(0), *lease].contains(&restore::restored_lease(id, *lease))));
     assert_ne!(restore::restored_lease(id, LeaseId((id >> 1 | 1).cast_signed())), LeaseId(0));
 }
 
 #[test]
 fn a_bump_acts_once_keeps_the_keys_and_compacts_their_history() {
-    let mut member = Member::with_keys(&["a", "b"]);
+    let mut member = Member::with_keys(&["a", "b", "a", "b"]);
     let (keys, bytes) = (member.all(), member.store.view().logical_bytes());
     let command = bump::Command { bump: bump::Bump::ToClock(900), only_at: Some(Revision(5)) };
     assert!(member.apply(command).is_bumped);

@@ -107,7 +107,7 @@ async fn a_repeated_restore_keeps_the_state_from_before_the_first() {
     assert!(report["keys"] == 1 && report["revision"] == 9 && report["saved"].is_null());
     assert_eq!((home.undo_files().len(), home.data("").as_str()), (2, "k old"));
     // The backups of the restored cluster must not push out the one that has the discarded write.
-    home.check("snapshot save backups --once --keep 1", 0, "That backup is kept");
+    home.check("snapshot save backups --once --keep 1", 0, "is kept until you delete it");
     home.undo(&first, "");
     assert_eq!(home.data(""), "k new");
 }
@@ -143,7 +143,7 @@ async fn backups_and_undo_plans_notice_a_restore_that_only_removes_keys() {
     let (home, _server) = start(&[]).await;
     home.run_all("put k v; put gone v; snapshot save backup.db; put later v; snapshot save newer.db");
     home.run_all("restore backup.db --yes");
-    home.check("snapshot save newer.db", 1, "a backup has been restored");
+    home.check("snapshot save newer.db", 5, "records a restore");
     home.run_all("del gone; undo gone --revisions 1 --plan plan.json; restore backup.db --yes");
     home.check(
         "undo gone --revisions 1 --plan plan.json --apply --accept-compacted",

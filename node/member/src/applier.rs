@@ -580,7 +580,7 @@ impl<B: Backends> Applier<B> {
         self.reclaim.v2_changed(v2_index, self.published.view.v2().index());
         effects.figures.add(&batch);
         self.publish_events(now, &mut batch, effects);
-        batch.applied.restores.has_watchers = self.has_watchers();
+        batch.applied.restores.has_watchers = self.published.view.restore().is_staging() && self.has_watchers();
         let bytes = entries.iter().map(command_bytes).sum();
         self.unflushed.push_back((batch.applied.index, bytes));
         self.unflushed_bytes += bytes;

@@ -111,7 +111,7 @@ fn other_web_sites_can_neither_trigger_actions_nor_change_keys() {
     let dev = Dev::start(&["--members", "1"]);
     let (member, pid) = (dev.ports[0], dev.member("m1")["pid"].clone());
     let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
-                   Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+                   Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nUser-Agent: Mozilla/5.0\r\n";
     for (headers, status) in [
         ("Origin: http://other.example\r\n", 403),
         ("Origin: http://127.0.0.1:1\r\n", 403),

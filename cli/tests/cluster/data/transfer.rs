@@ -105,7 +105,7 @@ pub(super) fn leases_are_kept_granted_or_dropped(shell: Shell) {
     assert!(skipped.contains(&format!("a/lock  (lease {lease} does not exist)\nDone: 1 skipped.")), "{skipped}");
     assert!(skipped.contains("add --leases=grant") && shell.ok(&without_ttls).ends_with("add --leases=drop.\n"));
     shell.ok(&format!("{import} --leases=grant --dry-run"));
-    assert!(attached().contains("expired"));
+    assert!(shell.run(&format!("lease timetolive {lease}")).1.contains("expired"));
     assert_eq!(shell.ok(&format!("{import} --leases=grant; {import} --leases=grant")), "Done: 1 unchanged.\n");
     assert!(attached().contains("TTL(600s)") && attached().contains("[a/lock]"));
 

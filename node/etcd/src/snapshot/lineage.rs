@@ -25,7 +25,7 @@ pub enum Discontinuity {
     #[error("the revision or the log position has gone back, or the revision has jumped")]
     Position,
     /// An online restore lies between the snapshots.
-    #[error("a backup has been restored")]
+    #[error("the new snapshot records a restore")]
     Restored,
     /// The snapshots contradict each other.
     #[error("the same revisions have different data")]

@@ -218,6 +218,8 @@ fn is_from_websocket_library(headers: &HeaderMap) -> bool {
     text(headers, &header::UPGRADE).eq_ignore_ascii_case("websocket")
         && origin.is_some_and(|(_, authority)| authority == text(headers, &header::HOST))
         && !has_browser_agent(headers)
+        // A browser sends this even if its user has changed the user agent.
+        && !headers.contains_key(header::ACCEPT_LANGUAGE)
 }
 
 /// Returns whether `host` is a name or an address without characters that have a meaning in a list, a shell or a policy.
