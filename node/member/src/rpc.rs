@@ -15,6 +15,7 @@ use self::row::Outdated::{Keys, Permissions};
 use self::row::Shape::{BidiStream, ServerStream};
 pub use self::row::{Outdated, Row, Shape};
 use self::row::{READ, RENEWAL, STREAM, WRITE};
+use crate::client::restore::Request as RestoreRequest;
 use crate::service::Method;
 use crate::service::authenticate::AUTHENTICATE;
 
@@ -181,4 +182,18 @@ impl Rpc {
 pub trait Handler {
     /// Returns the handler for requests of type `M`.
     fn of<M: Method>() -> Self;
+}
+
+impl From<&RestoreRequest> for Rpc {
+    fn from(request: &RestoreRequest) -> Self {
+        match request {
+            RestoreRequest::Check(_) => Self::CheckRestore,
+            RestoreRequest::Begin(_) => Self::BeginRestore,
+            RestoreRequest::Stage(_) => Self::StageRestore,
+            RestoreRequest::Pause(_) => Self::PauseRestore,
+            RestoreRequest::Commit(_) => Self::CommitRestore,
+            RestoreRequest::Abort(_) => Self::AbortRestore,
+            RestoreRequest::Status(_) => Self::RestoreStatus,
+        }
+    }
 }

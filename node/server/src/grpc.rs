@@ -47,6 +47,7 @@ use tower_service::Service;
 
 pub(crate) use self::admission::holding;
 pub(crate) use self::any_call::decode;
+pub(crate) use self::awaited::DataLoss;
 pub use self::caller::Caller;
 pub(crate) use self::caller::ViaGateway;
 pub use self::catch_up::CatchUp;
@@ -95,7 +96,7 @@ pub struct Server {
     /// The current obstacles to writes, for the Status call and for health checks.
     pub(crate) obstacles: tokio::sync::watch::Sender<Obstacles>,
     /// The voters that have lost their data. It is empty while there is a leader.
-    pub(crate) data_loss: tokio::sync::watch::Sender<crate::peer::data_loss::DataLoss>,
+    pub(crate) data_loss: tokio::sync::watch::Sender<DataLoss>,
     /// The server itself, for work on other threads.
     pub(crate) this: Weak<Self>,
 }

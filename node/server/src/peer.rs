@@ -15,7 +15,7 @@
 //! While a cluster migrates from etcd, `etcd.rs` connects this member to the members that still run etcd.
 
 mod accept;
-pub(crate) mod data_loss;
+mod data_loss;
 mod dial;
 mod directory;
 pub mod discovery;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_api::quorate::restore::v1::RestoreResponse;
 use quorate_core::restore::Status;
 use quorate_member::client::restore::Step;
+use quorate_member::rpc::Rpc;
 
 use self::backup::SavedBackup;
 use self::command::{Arguments, Command};
@@ -92,7 +93,7 @@ impl Restorer {
             while let Some(request) = command.next_call(now) {
                 self.calls += 1;
                 let (call, id) = (self.calls, command.id);
-                let (step, encoded) = (request.step(), request.encode());
+                let (step, encoded) = (request.step(), (Rpc::from(&request), request.encode()));
                 self.pending.insert(call, (id, step, oracles.restores().status(id)));
                 let rng = &mut env.client_links[client].rng;
                 let member = one_of(rng, &members);

@@ -13,6 +13,7 @@ use quorate_core::{Instant, Revision, Ttl};
 use quorate_jepsen::history::{Backup, Op, Response};
 use quorate_jepsen::wire;
 use quorate_member::client::restore::{self, Action, Ending, Pause, Plan, Request};
+use quorate_member::rpc::Rpc;
 use quorate_member::status::{Code, Status};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -151,8 +152,7 @@ impl Restore<'_> {
         }
         self.calls_before_kill = self.calls_before_kill.and_then(|calls| calls.checked_sub(1));
         let position = usize::try_from(self.operator.rng.below(self.members.len() as u64)).expect("few members");
-        let (rpc, message) = request.encode();
-        let reply = self.members[position].ask_encoded(rpc.path(), message, TIMEOUT).await;
+        let reply = self.members[position].ask_encoded(Rpc::from(request).path(), request.encode(), TIMEOUT).await;
         reply.map_err(|error| Status::new(Code::Unavailable, error.to_string()))
     }
 }

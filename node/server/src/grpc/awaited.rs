@@ -5,6 +5,14 @@ use quorate_core::raft::Raft;
 
 use super::Server;
 
+/// The voters that are known to have lost their data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DataLoss {
+    pub(crate) voters: Vec<NodeId>,
+    /// Whether the remaining voters could not elect a leader even if all of them were running.
+    pub(crate) is_quorum_lost: bool,
+}
+
 impl Server {
     /// Describes which initial members have not started yet. Returns `None` once the cluster has formed.
     pub(crate) fn awaited_members(&self) -> Option<String> {

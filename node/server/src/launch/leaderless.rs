@@ -8,9 +8,9 @@ use quorate_core::raft::Raft;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
+use crate::grpc::DataLoss;
 use crate::grpc::Server;
 use crate::peer::Directory;
-use crate::peer::data_loss::DataLoss;
 use crate::peer::etcd::survey::{Surveyor, Witness};
 
 /// How long the member may be without a leader before it logs a warning. Normal elections and starts take less time.

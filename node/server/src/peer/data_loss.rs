@@ -17,19 +17,12 @@ use tokio::time::timeout;
 
 use super::Directory;
 use super::join::ask;
+use crate::grpc::DataLoss;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The voters of each active configuration according to one member, or `None` if that member has no intact log.
 type Configs = Option<Vec<Vec<NodeId>>>;
-
-/// The voters that are known to have lost their data.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DataLoss {
-    pub(crate) voters: Vec<NodeId>,
-    /// Whether the remaining voters could not elect a leader even if all of them were running.
-    pub(crate) is_quorum_lost: bool,
-}
 
 impl DataLoss {
     /// Asks the connected members about their logs. `status` is this member's own.

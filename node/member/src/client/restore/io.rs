@@ -11,7 +11,6 @@ use quorate_api::quorate::restore::v1::{
 use quorate_core::Revision;
 use quorate_core::restore::{SESSION_TTL_MAX, Size};
 
-use crate::rpc::Rpc;
 use crate::status::Status;
 
 /// The arguments of a restore.
@@ -128,19 +127,19 @@ impl Request {
         }
     }
 
-    /// Returns the method and the encoded message.
+    /// Returns the encoded message.
     #[must_use]
-    pub fn encode(&self) -> (Rpc, Bytes) {
-        let (rpc, message) = match self {
-            Self::Check(request) => (Rpc::CheckRestore, request.encode_to_vec()),
-            Self::Begin(request) => (Rpc::BeginRestore, request.encode_to_vec()),
-            Self::Stage(request) => (Rpc::StageRestore, request.encode_to_vec()),
-            Self::Pause(request) => (Rpc::PauseRestore, request.encode_to_vec()),
-            Self::Commit(request) => (Rpc::CommitRestore, request.encode_to_vec()),
-            Self::Abort(request) => (Rpc::AbortRestore, request.encode_to_vec()),
-            Self::Status(request) => (Rpc::RestoreStatus, request.encode_to_vec()),
+    pub fn encode(&self) -> Bytes {
+        let message = match self {
+            Self::Check(request) => request.encode_to_vec(),
+            Self::Begin(request) => request.encode_to_vec(),
+            Self::Stage(request) => request.encode_to_vec(),
+            Self::Pause(request) => request.encode_to_vec(),
+            Self::Commit(request) => request.encode_to_vec(),
+            Self::Abort(request) => request.encode_to_vec(),
+            Self::Status(request) => request.encode_to_vec(),
         };
-        (rpc, message.into())
+        message.into()
     }
 }
 
