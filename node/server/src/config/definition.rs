@@ -49,7 +49,7 @@ pub(super) enum Stronger {
     Value(&'static str),
     /// Any value is stronger than the default.
     Set,
-    /// A directory that holds a member is stronger than the default.
+    /// A directory that holds a member is stronger than an empty one.
     Occupied,
     /// A list of several items is stronger than the default.
     Several,

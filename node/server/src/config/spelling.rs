@@ -8,7 +8,19 @@ use super::table::{GROUPS, find};
 /// Words that people add to a flag's name or leave out. For example, etcd 3.3 called `--trusted-ca-file` `--ca-file`.
 const OPTIONAL_WORDS: [&str; 4] = ["client", "path", "server", "trusted"];
 
-/// Returns the flag that has this name, the same words in another order, or this name with a typo.
+/// Parts of a name, without separators, that reveal a flag for access although its other words are missing, as in a key that
+/// has lost its indentation. Each has the flag for clients, and the one for peers.
+const TELLING_PARTS: [(&str, &str, &str); 7] = [
+    ("allowedcn", "client-cert-allowed-cn", "peer-cert-allowed-cn"),
+    ("allowedhost", "client-cert-allowed-hostname", "peer-cert-allowed-hostname"),
+    ("auditlog", "audit-log", "audit-log"),
+    ("certauth", "client-cert-auth", "peer-client-cert-auth"),
+    ("clientauth", "client-cert-auth", "peer-client-cert-auth"),
+    ("hostallowlist", "host-whitelist", "host-whitelist"),
+    ("trustedca", "trusted-ca-file", "peer-trusted-ca-file"),
+];
+
+/// Returns the flag that has this name, the same words in another order, a telling part of this name, or this name with a typo.
 pub(super) fn flag_meant(name: &str) -> Option<&'static Flag> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let flags = || GROUPS.iter().flat_map(|group| group.flags);
@@ -23,7 +35,12 @@ pub(super) fn flag_meant(name: &str) -> Option<&'static Flag> {
         // A short name such as ETCD_CERT is only a part of a flag's name, and belongs to another program.
         find(meant).filter(|_| !meant.contains(&name) || meant.len() <= name.len() + 2)
     };
-    find(&name).or_else(|| flags().find(has_typed_words)).or_else(misspelt)
+    let shortened = || {
+        let letters = name.replace('-', "");
+        let (_, of_clients, of_peers) = TELLING_PARTS.iter().find(|(part, ..)| letters.contains(part))?;
+        find(if letters.contains("peer") { of_peers } else { of_clients })
+    };
+    find(&name).or_else(|| flags().find(has_typed_words)).or_else(shortened).or_else(misspelt)
 }
 
 /// Returns the significant words of `name`, sorted.

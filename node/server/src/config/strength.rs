@@ -38,7 +38,7 @@ pub(super) fn is_weaker(
         // A name that is taken for this flag may belong to a switch, as in `archive: false`.
         Stronger::Set | Stronger::Same if boolean(asked) == Some(false) => false,
         Stronger::Set => !flags.differs_from_default(flag.name),
-        Stronger::Occupied => !flags.differs_from_default(flag.name) && holds_member(asked.as_ref(), None),
+        Stronger::Occupied => holds_member(asked.as_ref(), None),
         Stronger::Several => parts(asked).count() > 1 && !flags.differs_from_default(flag.name),
         Stronger::Same => actual != asked && !is_same_file(actual, asked),
         Stronger::Higher => go::parse_uint(asked, 0).is_ok_and(|asked| flags.uint(flag.name) < asked),

@@ -323,3 +323,18 @@ fn the_variable_of_an_install_script_does_not_start_an_archive() {
     let used = tempfile::Builder::new().suffix(".tgz").tempdir().unwrap();
     refuses(&format!("ETCD_ARCHIVE={}", used.path().display()), "", "file://");
 }
+
+#[test]
+fn a_shortened_name_or_another_empty_directory_does_not_hide_a_protection() {
+    for (line, file) in [
+        ("", "allowed-cn: [app]"),
+        ("ETCD_TRUSTED_CA=ca.pem", ""),
+        ("ETCD_CLIENT_AUTH=true", ""),
+        ("ETCD_AUDIT_LOG_FILE=audit.log", ""),
+        ("ETCD_DATA_DIR=used", "data-dir: empty"),
+    ] {
+        let keys = if file.is_empty() { KEYS } else { "" };
+        let tls = if file.is_empty() { "" } else { "\nclient-transport-security: {cert-file: c, key-file: k}" };
+        refuses(&format!("{line} {keys}"), &format!("{file}{tls}"), "would be ignored");
+    }
+}
