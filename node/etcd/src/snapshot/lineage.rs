@@ -149,7 +149,7 @@ impl<S: Source> EtcdFile<S> {
         let mut found = None;
         self.each(names::META, |key, value| {
             if key == names::RESTORED {
-                found = <[u8; 8]>::try_from(&value[..]).ok().map(|bytes| Revision(i64::from_be_bytes(bytes)));
+                found = <[u8; 8]>::try_from(value).ok().map(|bytes| Revision(i64::from_be_bytes(bytes)));
             }
             Ok(())
         })?;
