@@ -144,9 +144,9 @@ async fn backups_and_undo_plans_notice_a_restore_that_only_removes_keys() {
     home.run_all("put k v; put gone v; snapshot save backup.db; put later v; snapshot save newer.db");
     home.run_all("restore backup.db --yes");
     home.check("snapshot save newer.db", 5, "records a restore");
-    home.run_all("del gone; undo gone --revisions 1 --plan plan.json; restore backup.db --yes");
+    home.run_all("del gone; undo gone --revisions 7 --plan plan.json; restore backup.db --yes");
     home.check(
-        "undo gone --revisions 1 --plan plan.json --apply --accept-compacted",
+        "undo gone --revisions 7 --plan plan.json --apply --accept-compacted",
         1,
         "has been restored or rebuilt",
     );

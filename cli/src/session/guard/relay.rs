@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_signal_reaches_as_far_as_the_reports_of_the_same_time_show() {
-        let rows: [(&[(u64, Listener, i32)], Reach); 7] = [
+        let rows: [(&[_], Reach); 7] = [
             (&[(0, Lock, 15)], Reach::LockAlone),
             (&[(0, Lock, 15), (1, Guard, 15)], Reach::LockAlone),
             (&[(0, Lock, 15), (1, Witness, 2)], Reach::LockAlone),
