@@ -1,6 +1,6 @@
 //! Sessions, and the queue of keys that implements locks and elections. (etcd: client/v3/concurrency)
 //!
-//! `lock`, `elect`, `lease keep-alive` and `put --keep-alive` all hold a [`Session`], and end with [`Session::lost`].
+//! `lock`, `elect`, `lease keep-alive` and `put --keep-alive` all hold a [`Session`], and end once it is lost.
 //!
 //! The keys have the form that etcd's own clients use (`<name>/<lease in hex>`), so that all clients share the queues.
 
