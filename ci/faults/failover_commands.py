@@ -126,7 +126,7 @@ DIRECT = [
 # This script would disturb the others, so it runs after them.
 LAST = [
     Step("snapshot save {directory}/last.db"),
-    Step("restore {directory}/last.db --yes --save-dir {directory}", "To undo this|runs etcd", (0, 1)),
+    Step("restore {directory}/last.db --yes --pause 1s --save-dir {directory}", "To undo this|runs etcd", (0, 1)),
     Step("member add new --learner --peer-urls=unix://localhost:8", r"Member +(?P<new>\w+) added"),
     Step("member promote {new}", "in sync with leader", (1,)),
     Step("member update {new} --peer-urls=unix://localhost:8"),
