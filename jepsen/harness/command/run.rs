@@ -31,6 +31,7 @@ use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_core::rng::Rng;
+use quorate_etcd::go::parse_days;
 use quorate_jepsen::history::Op;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
@@ -81,13 +82,13 @@ pub(crate) struct Flags {
     #[arg(long, conflicts_with = "nemesis")]
     calm: bool,
     /// Duration of the run, such as 30s, 5m or 4h
-    #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "60s", value_parser = parse_days)]
     time: Duration,
     /// How members are connected
     #[arg(long, value_enum, default_value = "proxies")]
     network: Kind,
     /// Time between two faults or steps of a migration, in which the clients can make progress
-    #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "2s", value_parser = parse_days)]
     pause: Duration,
     /// Stop after this many faults, or when --time is over, whichever comes first
     #[arg(long, value_name = "N", conflicts_with = "calm")]
@@ -102,7 +103,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Fail if a member takes longer than this to serve again after a fault
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_days)]
     recovery_max: Option<Duration>,
     /// Directory for the report, the history, the logs and the data. It must not exist
     #[arg(long, default_value = "jepsen-run")]

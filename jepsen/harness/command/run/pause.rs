@@ -16,6 +16,7 @@ use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_api::etcdserverpb as pb;
 use quorate_core::rng::Rng;
+use quorate_etcd::go::parse_days;
 use quorate_launcher::{Cluster, Server};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -49,10 +50,10 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
     /// Time between two steps
-    #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "5s", value_parser = parse_days)]
     interval: Duration,
     /// Fail if writes pause for this long during the migration
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_days)]
     pause_max: Duration,
     /// Directory for the logs and the data. It must not exist. The data is deleted at the end
     #[arg(long, default_value = "jepsen-pause")]
