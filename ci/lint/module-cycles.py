@@ -7,6 +7,8 @@ The check compares modules that have the same parent. Each counts together with 
 Below the top of a crate, only subdirectories are compared, because the files beside them often implement one type
 together. In the directories of `LAYERED`, the files are compared too.
 
+If a crate's root lists its modules under comments `// Layer N`, no module may use one of a later layer.
+
 Tests are exempt.
 """
 
@@ -67,7 +69,10 @@ class Crate:
         """Reads the crate whose `lib.rs` or `main.rs` is `root`."""
         self.directory = root.parent
         self.modules: dict[Name, Module] = {}
-        self.read((), root, root.read_text())
+        source = root.read_text()
+        self.read((), root, source)
+        sections = source.split("\n// Layer ")
+        self.layers: dict[Name, int] = {(name,): n for n, section in enumerate(sections) for name, _ in MODULE.findall(section)}
         directories = {name[:-1] for name in self.modules}
         # The modules that must not be part of a cycle.
         self.checked = directories | {name for name, module in self.modules.items() if module.file.parent in LAYERED}
@@ -122,6 +127,12 @@ class Crate:
             if cycle := shortest_cycle(graph, name):
                 yield cycle
 
+    def upward_uses(self) -> list[str]:
+        """Returns the uses of a module from a later layer."""
+        graph = self.graph()
+        uses = ((layer, target, use) for name, layer in self.layers.items() for target, use in graph[name].items())
+        return [use for layer, target, use in uses if self.layers[target] > layer]
+
 
 def shortest_cycle(graph: Graph, start: Name) -> list[str] | None:
     """Returns the uses that lead from `start` back to it, if there are any."""
@@ -139,15 +150,18 @@ def shortest_cycle(graph: Graph, start: Name) -> list[str] | None:
 
 
 def main() -> int:
-    """Prints every cycle, and returns the exit code."""
+    """Prints every violation, and returns the exit code."""
     search = ["git", "ls-files", ":/*/lib.rs", ":/*/main.rs", ":/!*/tests/*"]
     roots = subprocess.run(search, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()
     crates = [Crate(Path(root)) for root in roots]
     cycles = {frozenset(cycle): cycle for crate in crates for cycle in crate.cycles()}
     for cycle in cycles.values():
         print("these modules form a cycle:", *cycle, sep="\n  ")
+    upward = [use for crate in crates for use in crate.upward_uses()]
+    for use in upward:
+        print(f"{use}, which is in a later layer")
     print(f"checked {sum(len(crate.modules) for crate in crates)} modules in {len(crates)} crates")
-    return 1 if cycles or not crates else 0
+    return 1 if cycles or upward or not crates else 0
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 pub(crate) use self::classify::of_failed_call;
 pub(crate) use self::waiting::why_no_reply;
 use self::waiting::{INQUIRY_TIMEOUT, for_inquiry, why_no_handshake, why_out_of_service, without_tls};
-use crate::client::Config;
+use crate::client_config::Config;
 use crate::connection::{Channel, ConnectError, Pings};
 use crate::terminal;
 

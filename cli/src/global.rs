@@ -9,13 +9,12 @@ use quorate_system::secrets::{redact, shown_value};
 use quorate_tls::{Connector, Files, Options, TlsError, Trust};
 use tokio::runtime::Handle;
 
-use crate::client::Config;
-use crate::client_config::{has_user, is_plain_tcp, redacted};
+use crate::client_config::{Config, has_user, is_plain_tcp, redacted};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind};
 use crate::json::Object;
-use crate::program::Tool;
 use crate::terminal::is_read_on;
+use crate::tool::Tool;
 use crate::{password_command, prompt};
 
 /// The flags that every command accepts.

@@ -38,7 +38,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let code = runtime.block_on(quorate_cli::commands::run(&name, args, vars));
+    let code = runtime.block_on(quorate_cli::dispatch::run(&name, args, vars));
     // Do not wait for blocking threads, because a read from stdin cannot be interrupted.
     runtime.shutdown_background();
     ExitCode::from(code)

@@ -23,7 +23,8 @@ mod watch;
 use std::collections::BTreeMap;
 
 use crate::failure::{Failure, Result};
-use crate::program::{Program, Tool};
+use crate::line::Program;
+use crate::tool::Tool;
 use client::Client;
 use commands::{Action, Context, Handler};
 use error::Error;

@@ -2,7 +2,7 @@
 
 use quorate_doctor::setup::Setup;
 
-use crate::client::Config;
+use crate::client_config::Config;
 use crate::web;
 
 /// Fetches the report of the member at `endpoint`. It is empty for etcd.

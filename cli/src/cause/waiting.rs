@@ -10,7 +10,7 @@ use tonic::Status;
 use tower_service::Service as _;
 
 use super::{Cause, Problem, of_failed_call, setup};
-use crate::client::Config;
+use crate::client_config::Config;
 use crate::web;
 
 /// The timeout of the requests that explain a failure.

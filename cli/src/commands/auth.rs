@@ -4,8 +4,8 @@ use quorate_api::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,
 };
 
-use crate::commands::Context;
 use crate::failure::Result;
+use crate::line::Context;
 use crate::print::write_stdout;
 
 const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";

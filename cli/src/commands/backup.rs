@@ -16,14 +16,15 @@ use self::schedule::Schedule;
 use crate::atomic_file::part_of;
 use crate::cause::tell_why_waiting;
 use crate::client::Client;
-use crate::commands::one_member::{self, CONFIRMATION_TIMEOUT, current_header};
-use crate::commands::{Context, Tool};
 use crate::download::{DownloadError, Draft, is_stream, save_to_stream};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
+use crate::line::Context;
+use crate::members::one_member::{self, CONFIRMATION_TIMEOUT, current_header};
 use crate::print::write_stdout;
 use crate::prompt::Fallback;
 use crate::signals::{end_by, interrupted};
+use crate::tool::Tool;
 use crate::{go, progress};
 
 pub(super) const FLAGS: &[Flag] = &[

@@ -14,11 +14,11 @@ use std::path::PathBuf;
 use quorate_tls::pki::{Cert, IssueError, Rejection};
 use quorate_tls::{Timestamp, TlsError};
 
-use crate::commands::Context;
 use crate::expiry::{DAY, now};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::system_error;
+use crate::line::Context;
 
 const DAYS: Flag = Flag::uint("days", "365", "validity of member and client certificates, in days");
 const CA_DAYS: Flag = Flag::uint("ca-days", "3650", "validity of certificate authorities (CAs), in days");

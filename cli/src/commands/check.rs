@@ -13,15 +13,17 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::client::{Client, Config};
-use crate::commands::{Context, Tool, one_member};
 use crate::failure::{Failure, Result, rpc_error, status_text};
 use crate::flags::Flag;
 use crate::key_range::prefix_range;
+use crate::line::Context;
+use crate::members::one_member;
 use crate::print::{write_stdout, write_styled};
 use crate::progress::Progress;
 use crate::shell;
 use crate::signals::{end_by, interrupted};
 use crate::terminal::Colour;
+use crate::tool::Tool;
 use crate::web;
 
 const LOAD: Flag = Flag::string("load", "s", "workload size: s (small), m (medium), l (large) or xl (extra large)");

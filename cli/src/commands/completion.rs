@@ -12,17 +12,18 @@ use quorate_api::etcdserverpb::{
 };
 
 use crate::client::Client;
-use crate::commands::definition::{ALL_FORMATS, Argument};
-use crate::commands::find::{Found, find};
-use crate::commands::target::Target;
-use crate::commands::{Context, Program, Tool, help};
 use crate::contexts::store::Store;
 use crate::escape;
 use crate::failure::Result;
 use crate::flags::{Args, Flag, Kind, Word};
 use crate::global;
 use crate::levels::{Listing, Row};
+use crate::line::definition::{ALL_FORMATS, Argument};
+use crate::line::find::{Found, find};
+use crate::line::target::Target;
+use crate::line::{Context, Program, help};
 use crate::print::write_stdout;
+use crate::tool::Tool;
 
 /// Each shell's name, startup file and script. A comment in the script shows how to load it.
 const SCRIPTS: [(&str, &str, &str); 4] = [
@@ -77,7 +78,7 @@ impl Values {
 }
 
 /// `__complete <words>`: prints the candidates for the last word. `__completeNoDesc` omits the descriptions.
-pub(super) async fn complete(
+pub(crate) async fn complete(
     program: &Program,
     words: &[Word],
     vars: &BTreeMap<String, String>,
@@ -128,7 +129,7 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
         match flag {
             Some(flag) if flag.name == "lease" => {
                 let Ok(args) = Args::parse(flags, &rest) else { return Values::Of(Vec::new()) };
-                return Values::Of(ask(program.tool, args, vars, leases).await);
+                return Values::Of(ask(program, args, vars, leases).await);
             }
             Some(flag) if flag.name == "write-out" => return formats(&found),
             Some(flag) if flag.name == "context" => return contexts(vars),
@@ -158,12 +159,12 @@ async fn values(program: &Program, before: &[Word], last: &str, vars: &BTreeMap<
     match argument {
         // Reading a snapshot would take too long, and the cluster may have other keys.
         Some(Argument::Key) if args.is_given("snapshot") => Values::Of(Vec::new()),
-        Some(Argument::Key) => Values::Keys(ask(tool, args, vars, |it| keys(it, last)).await),
-        Some(Argument::Lease) => Values::Of(ask(tool, args, vars, leases).await),
-        Some(Argument::Member) => Values::Of(ask(tool, args, vars, |it| members(it, tool)).await),
-        Some(Argument::User) => Values::Of(ask(tool, args, vars, users).await),
-        Some(Argument::Role) => Values::Of(ask(tool, args, vars, roles).await),
-        Some(Argument::GrantedRole) => Values::Of(ask(tool, args, vars, |it| roles_of(it, first)).await),
+        Some(Argument::Key) => Values::Keys(ask(program, args, vars, |it| keys(it, last)).await),
+        Some(Argument::Lease) => Values::Of(ask(program, args, vars, leases).await),
+        Some(Argument::Member) => Values::Of(ask(program, args, vars, |it| members(it, tool)).await),
+        Some(Argument::User) => Values::Of(ask(program, args, vars, users).await),
+        Some(Argument::Role) => Values::Of(ask(program, args, vars, roles).await),
+        Some(Argument::GrantedRole) => Values::Of(ask(program, args, vars, |it| roles_of(it, first)).await),
         Some(Argument::File | Argument::Files) => Values::File,
         Some(Argument::ContextName) => contexts(vars),
         Some(Argument::Shell) => Values::plain(SCRIPTS.map(|(shell, ..)| shell)),
@@ -185,7 +186,7 @@ fn contexts(vars: &BTreeMap<String, String>) -> Values {
 }
 
 fn first_words(program: &Program) -> Vec<(String, String)> {
-    program.heads().map(|head| (head.first_word().to_owned(), help::about_first(head).to_owned())).collect()
+    program.heads().map(|head| (head.first_word().to_owned(), help::about_first(program, head).to_owned())).collect()
 }
 
 fn is_named(flag: &Flag, typed: &str) -> bool {
@@ -212,19 +213,19 @@ fn values_of(flag: &Flag) -> Values {
 
 /// Fetches candidates from the cluster. Returns no candidates after any error or after one second.
 async fn ask<F: Future<Output = Option<Vec<(String, String)>>>>(
-    tool: Tool,
+    program: &Program,
     mut args: Args,
     vars: &BTreeMap<String, String>,
     question: impl FnOnce(Client) -> F,
 ) -> Vec<(String, String)> {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let answer = async {
-        Target::choose(tool, None, &mut args, vars).ok()?.check().ok()?;
+        Target::choose(program, None, &mut args, vars).ok()?.check().ok()?;
         let user = args.string("user");
         if !user.is_empty() && !user.contains(':') && args.string("password").is_empty() {
             return None; // Completion must not prompt for the password.
         }
-        question(Client::create(global::config(tool, &args).ok()?).ok()?).await
+        question(Client::create(global::config(program.tool, &args).ok()?).ok()?).await
     };
     tokio::time::timeout(TIMEOUT, answer).await.ok().flatten().unwrap_or_default()
 }

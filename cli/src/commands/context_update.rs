@@ -6,15 +6,15 @@ use quorate_doctor::kind;
 
 use crate::client::{Config, address};
 use crate::commands::contexts::{named_or_current, say};
-use crate::commands::examine::{Records, examine_all, only_cluster};
-use crate::commands::target::Target;
-use crate::commands::{Context, client_of};
 use crate::contexts::file::Settings;
 use crate::contexts::selection;
 use crate::contexts::store::Store;
 use crate::doctor::{Cluster, Examined, Finding, Member};
 use crate::failure::{Failure, Result};
 use crate::global::CONTEXT_FLAG;
+use crate::line::target::Target;
+use crate::line::{Context, client_of};
+use crate::members::examine::{Records, examine_all, only_cluster};
 use crate::{escape, shell};
 
 /// `context update`.
@@ -54,7 +54,7 @@ pub(super) async fn update(context: &Context) -> Result<()> {
 fn config_of(context: &Context, name: &str) -> Result<Config> {
     let (mut args, vars) = (context.args.clone(), selection::without_connection(&context.vars));
     args.set(&CONTEXT_FLAG, name.to_owned()).map_err(|error| Failure::bad_args(error.to_string()))?;
-    let target = Target::choose(context.program.tool, None, &mut args, &vars)?;
+    let target = Target::choose(&context.program, None, &mut args, &vars)?;
     Context { program: context.program.clone(), args, vars, target, ..*context }.config()
 }
 

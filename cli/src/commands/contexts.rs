@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use crate::client::address;
-use crate::commands::Context;
 use crate::contexts::file::{self, Settings};
 use crate::contexts::parent::{self, Parent};
 use crate::contexts::store::{Store, absolute};
@@ -12,6 +11,7 @@ use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Kind};
 use crate::json::{self, Object};
+use crate::line::Context;
 use crate::print::{Show, Style, Text, write_stdout};
 use crate::{global, go, password_command, prompt};
 

@@ -3,15 +3,15 @@
 use quorate_api::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_api::mvccpb::KeyValue;
 
-use crate::commands::Context;
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::Object;
+use crate::line::Context;
 use crate::pages::Pages;
 use crate::print::{Format, shown, write_stdout};
 
-pub(super) const FLAG: Flag = Flag::bool("dry-run", "list the keys that would be deleted, and delete nothing");
+pub(crate) const FLAG: Flag = Flag::bool("dry-run", "list the keys that would be deleted, and delete nothing");
 
 pub(super) async fn show(context: &Context, request: DeleteRangeRequest) -> Result<()> {
     if !matches!(context.printer.format, Format::Json | Format::Simple) {

@@ -8,9 +8,9 @@ use quorate_api::mvccpb::KeyValue;
 use quorate_values::{is_binary_object, is_control};
 
 use self::draft::{Draft, Editor, Ended};
-use crate::commands::Context;
-use crate::commands::condition::{Condition, Unwritten};
 use crate::failure::{Failure, Result};
+use crate::line::Context;
+use crate::options::condition::{Condition, Unwritten};
 use crate::script::INPUT_MAX;
 use crate::{session, shell};
 

@@ -8,12 +8,13 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::client::Client;
-use crate::commands::{Context, Tool, client_of};
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::go;
+use crate::line::{Context, client_of};
 use crate::print::{Hashes, Health, HealthList, Statuses, alarm_name, write_stdout};
+use crate::tool::Tool;
 use crate::web;
 
 pub(super) const CLUSTER: Flag = Flag::bool("cluster", "use the endpoints of all members in the cluster");

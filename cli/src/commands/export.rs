@@ -5,10 +5,10 @@ use std::path::Path;
 
 use quorate_member::survivor::{Condition, Survivor};
 
-use crate::commands::Context;
 use crate::commands::offline::{TIMEOUT, WAL_DIR, open_stopped};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
+use crate::line::Context;
 use crate::{atomic_file, go};
 
 pub(super) const FLAGS: &[Flag] = &[

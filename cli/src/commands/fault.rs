@@ -5,9 +5,9 @@ use std::time::Duration;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
+use crate::line::Context;
 use crate::print::{Format, write_stdout};
 use crate::{escape, web};
 

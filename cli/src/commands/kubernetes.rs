@@ -29,9 +29,9 @@ pub(super) use self::start::{FLAGS as START_FLAGS, start};
 
 use self::plan::{Member, Membership, Ordinal, PODS_MAX};
 use crate::client::{Client, Config};
-use crate::commands::Context;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
+use crate::line::Context;
 
 const DOMAIN: Flag = Flag::string("domain", "", "DNS name of the StatefulSet's headless Service");
 

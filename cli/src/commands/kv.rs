@@ -6,15 +6,17 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
-use crate::commands::condition::{Condition, IF_REVISION};
-use crate::commands::definition::joined;
-use crate::commands::snapshot_keys::{self, SKIP_HASH_CHECK, SNAPSHOT, Snapshot};
-use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
-use crate::commands::{Context, Tool, del_preview};
+use crate::commands::del_preview;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::key_range::prefix_range;
+use crate::line::Context;
+use crate::line::definition::joined;
+use crate::options::condition::{Condition, IF_REVISION};
+use crate::options::snapshot_keys::{self, SKIP_HASH_CHECK, SNAPSHOT, Snapshot};
+use crate::options::values::{DECODE, Decoder, MANAGED_FIELDS};
 use crate::print::{Format, Printer, RangeWithText};
+use crate::tool::Tool;
 use crate::{confirm, go, id, terminal};
 
 pub(super) const PUT_FLAGS: &[Flag] = &[

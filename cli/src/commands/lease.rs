@@ -6,11 +6,12 @@ use std::time::Duration;
 use quorate_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
+use crate::line::Context;
 use crate::print::{Format, KeepAlive, LeaseRevoked, TimeToLive, write_stdout};
 use crate::session::{Loss, Session};
+use crate::tool::Tool;
 use crate::{go, id};
 
 pub(super) const TIME_TO_LIVE_FLAGS: &[Flag] = &[Flag::bool("keys", "show the keys attached to the lease")];

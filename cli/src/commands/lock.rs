@@ -13,14 +13,16 @@ use tokio::time::timeout;
 
 use self::program::Held;
 use crate::client::Client;
-use crate::commands::condition::quote_start;
-use crate::commands::{Context, Tool, seconds};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go;
+use crate::line::Context;
+use crate::options::condition::quote_start;
+use crate::options::seconds;
 use crate::session::{Loss, QueueEntry, Session, oldest, read};
 use crate::signals::{self, interrupted};
 use crate::terminal::may_show_values;
+use crate::tool::Tool;
 use crate::watcher::Watcher;
 
 pub(super) const LOCK_FLAGS: &[Flag] = &[Flag::int("ttl", "10", "TTL of the lock's lease, in seconds")];

@@ -1,13 +1,13 @@
 //! `ls`, which lists one level of keys with the number of keys in each group.
 
-use crate::commands::Context;
-use crate::commands::snapshot_keys::{self, SKIP_HASH_CHECK, SNAPSHOT, Snapshot};
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::Object;
 use crate::key_range::prefix_range;
 use crate::levels::{self, Listing, Row};
+use crate::line::Context;
+use crate::options::snapshot_keys::{self, SKIP_HASH_CHECK, SNAPSHOT, Snapshot};
 use crate::print::{Format, shown, write_stdout};
 
 pub(super) const FLAGS: &[Flag] = &[snapshot_keys::REV, SKIP_HASH_CHECK, SNAPSHOT];

@@ -4,10 +4,10 @@ use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_api::etcdserverpb::{AlarmRequest, AlarmResponse, CompactionRequest, DowngradeRequest};
 
-use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go;
+use crate::line::Context;
 use crate::print::{Downgraded, write_stdout};
 
 pub(super) const COMPACTION_FLAGS: &[Flag] =

@@ -11,12 +11,14 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::client::Client;
-use crate::commands::{Context, Tool, member_name};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go;
+use crate::line::Context;
+use crate::members::member_name;
 use crate::peer_urls::parse_peer_urls;
 use crate::print::{MemberAdded, MemberPromoted, MemberRemoved, MemberUpdated};
+use crate::tool::Tool;
 
 const NO_MEMBER: &str = "member ID is not provided";
 

@@ -9,9 +9,11 @@ use tokio::time::timeout;
 
 use crate::cause::setup;
 use crate::client::{Client, Refusal};
-use crate::commands::{Context, Tool, member_name};
 use crate::failure::{Failure, Result};
+use crate::line::Context;
+use crate::members::member_name;
 use crate::print::LeaderMoved;
+use crate::tool::Tool;
 use crate::{escape, web};
 
 /// The time for comparing the priorities, after the transfer has succeeded.

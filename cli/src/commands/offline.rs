@@ -9,10 +9,11 @@ use quorate_storage::offline::{self, OfflineError, Reading, Stopped};
 use quorate_storage::snapshot_file::DiskFile;
 
 use crate::commands::endpoint::{self, CLUSTER};
-use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::Object;
+use crate::line::Context;
+use crate::tool::Tool;
 use crate::{go, logging};
 
 /// How long to wait for a lock.

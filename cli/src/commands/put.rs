@@ -5,13 +5,14 @@ use std::sync::Arc;
 use quorate_api::etcdserverpb::{PutRequest, PutResponse};
 
 use crate::client::Client;
-use crate::commands::condition::{Condition, IF_ABSENT, IF_REVISION, Unwritten};
-use crate::commands::definition::joined;
 use crate::commands::kv::{PUT_FLAGS, put_request};
-use crate::commands::{Context, seconds};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, ParseError};
 use crate::go;
+use crate::line::Context;
+use crate::line::definition::joined;
+use crate::options::condition::{Condition, IF_ABSENT, IF_REVISION, Unwritten};
+use crate::options::seconds;
 use crate::print::LeasedPut;
 use crate::script::{INPUT_MAX, read_value};
 use crate::session::{Claim, Session};
@@ -109,7 +110,7 @@ fn failure(context: &Context, unwritten: Unwritten, condition: Option<Condition>
 }
 
 /// Returns a message in place of `error`, if that would quote a value that was taken for a flag.
-pub(super) fn hide_value(error: &ParseError) -> Option<&'static str> {
+pub(crate) fn hide_value(error: &ParseError) -> Option<&'static str> {
     let may_be_value = match error {
         ParseError::Syntax(_) | ParseError::Unknown(_) | ParseError::UnknownShorthand(..) => true,
         ParseError::NotUtf8(word) => word.starts_with(b"-"),

@@ -7,12 +7,12 @@ use quorate_core::quota::HISTORY_FACTOR;
 use tonic::{Code, Status};
 
 use crate::client::Client;
-use crate::commands::Context;
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
 use crate::json::{self, Object};
+use crate::line::Context;
 use crate::print::{Show, Style, Text, shown};
 
 pub(super) const FLAGS: &[Flag] =

@@ -14,13 +14,14 @@ use tokio::time::{Instant, sleep};
 use self::obstacle::{Attempted, Obstacle};
 use self::steps::Steps;
 use crate::client::Client;
-use crate::commands::examine::{examine_all, only_cluster};
-use crate::commands::{Context, client_of, usage};
+use crate::commands::usage;
 use crate::confirm;
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
+use crate::line::{Context, client_of};
+use crate::members::examine::{examine_all, only_cluster};
 use crate::print::write_stdout;
 
 pub(super) const FLAGS: &[Flag] = &[

@@ -3,16 +3,16 @@
 
 use std::path::Path;
 
-use crate::commands::definition::Section;
-use crate::commands::find::Found;
-use crate::commands::{Command, Program, help};
 use crate::flags::{Flag, help_lines};
+use crate::line::definition::Section;
+use crate::line::find::Found;
+use crate::line::{Command, Program, help};
 
 const PAGE: &str = "../docs/reference/quoratectl-commands.md";
 const REGENERATE: &str = "UPDATE=1 cargo test --workspace --lib reference";
 
 fn page() -> String {
-    let program = Program::named("quoratectl");
+    let program = crate::commands::program("quoratectl");
     let mut page = format!(
         "# quoratectl commands\n\n\
          This page lists the commands and flags of `quoratectl`. For scripts, limits and shell completion, see\n\
@@ -58,7 +58,7 @@ fn the_page_is_up_to_date() {
 #[test]
 fn help_lists_every_flag_that_a_command_accepts() {
     let lists = |text: &str, flag: &Flag| text.contains(&format!("{} ", flag.dashed()));
-    for program in ["etcdctl", "etcdutl", "quoratectl"].map(Program::named) {
+    for program in ["etcdctl", "etcdutl", "quoratectl"].map(crate::commands::program) {
         for command in program.commands() {
             let text = help::text(&program, &Found::Command(command));
             let refers_to_options = text.contains(&format!("\"{} options\"", program.name));

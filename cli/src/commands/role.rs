@@ -8,13 +8,14 @@ use quorate_api::etcdserverpb::{
     AuthRoleRevokePermissionRequest,
 };
 
-use crate::commands::definition::joined;
-use crate::commands::{Context, Tool};
 use crate::confirm;
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Word};
 use crate::key_range::prefix_end;
+use crate::line::Context;
+use crate::line::definition::joined;
 use crate::print::{Changed, Role};
+use crate::tool::Tool;
 
 pub(super) const RANGE_FLAGS: &[Flag] = &[
     Flag::bool("prefix", "apply to all keys with the given prefix"),

@@ -20,14 +20,15 @@ use quorate_storage::room::Shortage;
 use quorate_system::net;
 
 use crate::commands::offline::{TIMEOUT, open, open_stopped, when_free};
-use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::json::{Object, string};
+use crate::line::Context;
 use crate::logging;
 use crate::progress::Progress;
 use crate::signals::{Noted, end_by};
 use crate::terminal::is_read_on;
+use crate::tool::Tool;
 
 pub(super) const RESTORE_FLAGS: &[Flag] = &[
     Flag::uint(

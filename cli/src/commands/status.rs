@@ -12,13 +12,14 @@ use quorate_doctor::kind;
 
 use crate::cause::Cause;
 use crate::client::Client;
-use crate::commands::examine::{Records, catch_up, examine_all};
-use crate::commands::setup::fetch_setups;
 use crate::commands::upgrade::{Build, Levels, Step};
-use crate::commands::{Context, client_of, one_member};
 use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
 use crate::failure::{Failure, Result};
 use crate::json::{self, Object};
+use crate::line::{Context, client_of};
+use crate::members::examine::{Records, catch_up, examine_all};
+use crate::members::one_member;
+use crate::members::setup::fetch_setups;
 use crate::migration::report::{DIVERGED, HALTED};
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;

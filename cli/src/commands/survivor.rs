@@ -8,12 +8,12 @@ use quorate_core::{Incarnation, LogIndex, Revision, Term};
 use quorate_member::survivor::{Condition, Survivor, choose};
 use serde_json::Value;
 
-use crate::commands::Context;
 use crate::commands::offline::{TIMEOUT, WAL_DIR, open_stopped};
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::{Object, list, string};
+use crate::line::Context;
 use crate::print::{Show, Style, Text, write_stdout};
 use crate::table::Table;
 

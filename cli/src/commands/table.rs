@@ -7,18 +7,29 @@ use futures_util::FutureExt as _;
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
 use tokio::task::block_in_place;
 
-use super::definition::Argument::*;
-use super::definition::Section::*;
-use super::definition::{ALL_FORMATS, Group, command};
 use super::*;
+use crate::line::definition::Argument::*;
+use crate::line::definition::Section::*;
+use crate::line::definition::{self, ALL_FORMATS, Group, command};
+use crate::line::{Command, Program};
 use crate::print::Format::*;
+use crate::tool::Tool;
 
 const ALL: &[Tool] = &[Tool::Etcdctl, Tool::Etcdutl, Tool::Quoratectl];
 const OFFLINE: &[Tool] = &[Tool::Etcdutl, Tool::Quoratectl];
 const OWN: &[Tool] = &[Tool::Quoratectl];
 
+static TABLE: definition::Table =
+    definition::Table { commands: COMMANDS, groups: GROUPS, etcdutl_flags: offline::GLOBAL_FLAGS };
+
+/// Returns the program that was started under `name`.
+#[must_use]
+pub fn program(name: &str) -> Program {
+    Program::new(name, &TABLE)
+}
+
 /// The commands of all three programs. Help and suggestions list their first words in this order, which is etcdctl's.
-pub(crate) static TABLE: &[Command] = &[
+const COMMANDS: &[Command] = &[
     command(Keys, "get", |c| kv::get(c).boxed())
         .at_most(2)
         .about("Reads a key or a range of keys")
@@ -569,6 +580,7 @@ pub(crate) static TABLE: &[Command] = &[
         .flags(check::PERF_FLAGS),
     command(Utility, "completion", |c| ready(completion::completion(c)).boxed())
         .about("Prints a shell completion script")
+        .epilogue(completion::installation)
         .usage("[bash|zsh|fish|powershell]")
         .example("completion bash")
         .completes(&[Shell])
@@ -686,20 +698,18 @@ const GROUPS: &[Group] = &[
     Group { name: "user", about: "Manages users", flags: &[] },
 ];
 
-/// Returns the group with this name.
-pub(super) fn group(name: &str) -> Option<&'static Group> {
-    GROUPS.iter().find(|group| group.name == name)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::flags::Args;
+    use crate::global::GLOBAL_FLAGS;
+    use crate::line::find::{Found, find};
 
     #[test]
     fn names_are_unique_and_the_rows_of_a_group_are_adjacent() {
-        for program in ["etcdctl", "etcdutl", "quoratectl"].map(Program::named) {
+        for program in ["etcdctl", "etcdutl", "quoratectl"].map(program) {
             let (mut names, mut words) = (BTreeSet::new(), BTreeSet::new());
             program.commands().for_each(|command| assert!(names.insert(command.name), "{}", command.name));
             program.first_words().for_each(|word| assert!(words.insert(word), "{word}"));
@@ -708,8 +718,8 @@ mod tests {
 
     #[test]
     fn every_command_is_described_and_its_example_runs_it() {
-        let program = Program::named("quoratectl");
-        for command in TABLE {
+        let program = program("quoratectl");
+        for command in COMMANDS {
             assert!(!command.about.is_empty(), "{} has no description", command.name);
             assert!(
                 program
@@ -725,7 +735,7 @@ mod tests {
         }
         for head in program.heads() {
             assert_eq!(
-                group(head.first_word()).is_some(),
+                program.group(head.first_word()).is_some(),
                 head.name.contains(' '),
                 "GROUPS is wrong for {}",
                 head.name

@@ -7,10 +7,10 @@ use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUni
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
-use crate::commands::table::TABLE;
-use crate::commands::{Command, Context, Program, find, help, kv};
+use crate::commands::kv;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
+use crate::line::{Command, Context, find, help};
 use crate::print::write_stdout;
 use crate::script::{self, INPUT_MAX, Script};
 use crate::{confirm, go, id, terminal, words};
@@ -210,8 +210,9 @@ fn operation(line: &[u8], unnamed: &mut Vec<String>) -> Result<RequestOp> {
     let command = find::unique(&script::shown(&typed), ["del", "get", "put"].into_iter()).ok_or_else(invalid)?;
     let args = |flags: &'static [Flag]| {
         Args::parse(flags, &words).map_err(|_| {
-            let command = TABLE.iter().find(|other| other.name == command);
-            let usage = |it: &Command| help::usage(&Program::named(""), &format!("{} {}", it.name, it.usage), flags);
+            let program = super::program("");
+            let command = program.commands().find(|other| other.name == command);
+            let usage = |it: &Command| help::usage(&program, &format!("{} {}", it.name, it.usage), flags);
             eprintln!("{}", command.map(usage).unwrap_or_default());
             invalid()
         })

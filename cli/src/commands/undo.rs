@@ -15,14 +15,15 @@ use std::path::Path;
 use self::plan::{Plan, Scope};
 use self::report::Report;
 use self::run::Run;
+use crate::commands::archive;
 use crate::commands::archive::LazyArchive;
 use crate::commands::changes::{self, Period};
-use crate::commands::guarded::ACCEPT_SKIPPED;
-use crate::commands::values::{self, Decoder};
-use crate::commands::{Context, archive};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
+use crate::guarded::ACCEPT_SKIPPED;
 use crate::history::{Filter, History, Keys, Revisions, Span};
+use crate::line::Context;
+use crate::options::values::{self, Decoder};
 use crate::progress::Progress;
 
 pub(super) const FLAGS: &[Flag] = &[

@@ -9,12 +9,12 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use crate::client::Client;
-use crate::commands::examine::{client_for_learners, examine_all, only_cluster};
-use crate::commands::{Context, client_of};
 use crate::doctor::{Cluster, Member};
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::json::Object;
+use crate::line::{Context, client_of};
+use crate::members::examine::{client_for_learners, examine_all, only_cluster};
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
 

@@ -10,13 +10,15 @@ use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::commands::offline::{TIMEOUT, open};
-use crate::commands::{Context, one_member, snapshot_keys};
 use crate::doctor::Cluster;
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
 use crate::json::{self, Object};
+use crate::line::Context;
+use crate::members::one_member;
+use crate::options::snapshot_keys;
 use crate::print::{Show, Style, Text, shown};
 use crate::progress::Progress;
 

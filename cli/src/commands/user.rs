@@ -6,12 +6,13 @@ use quorate_api::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
 
-use crate::commands::{Context, Tool};
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
+use crate::line::Context;
 use crate::print::{Changed, Role, User, write_stdout};
 use crate::prompt;
+use crate::tool::Tool;
 
 const INTERACTIVE: Flag = Flag::on("interactive", "prompt for the password (if false, read it from stdin)");
 

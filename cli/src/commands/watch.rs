@@ -11,14 +11,15 @@ use quorate_api::mvccpb::Event;
 use tokio::sync::mpsc;
 
 use crate::child::{exit_text, start_text};
-use crate::commands::definition::joined;
-use crate::commands::values::{DECODE, Decoder, MANAGED_FIELDS};
-use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::key_range::prefix_range;
+use crate::line::Context;
+use crate::line::definition::joined;
+use crate::options::values::{DECODE, Decoder, MANAGED_FIELDS};
 use crate::print::{WatchEvents, type_name, write_stdout};
 use crate::script::{self, INPUT_MAX, Script};
+use crate::tool::Tool;
 use crate::watcher::Watcher;
 use crate::{go, words};
 

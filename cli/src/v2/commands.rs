@@ -11,7 +11,7 @@ use super::line::Line;
 use super::{auth, health, keys, members, watch};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::program::Program;
+use crate::line::Program;
 
 /// The definition of a command.
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use super::syntax::{Misuse, Problem};
 use crate::failure::{Failure, Result};
 use crate::flags::help_lines;
 use crate::global::HELP_FLAG;
+use crate::line::Program;
 use crate::print::write_stdout;
-use crate::program::Program;
 
 /// Prints the help for a command or a group, or for the program if `topic` is empty.
 pub(super) fn show(program: &Program, topic: &str) -> Result<()> {

@@ -9,8 +9,9 @@ use super::line::Line;
 use super::print::{say, text};
 use crate::failure::{Failure, Result};
 use crate::go;
+use crate::line::Program;
 use crate::peer_urls::parse_peer_urls;
-use crate::program::{Program, Tool};
+use crate::tool::Tool;
 
 /// `member list`.
 pub(super) async fn list(client: &mut Client) -> Result<()> {

@@ -9,7 +9,7 @@ use crate::contexts::selection;
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
 use crate::global::{GLOBAL_FLAGS, config, variable_of};
-use crate::program::Tool;
+use crate::tool::Tool;
 use crate::{go, prompt};
 
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";

@@ -10,7 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_cli::commands::{Command, Program};
+use quorate_cli::commands::program;
+use quorate_cli::line::Command;
 
 use super::contexts::Home;
 use super::server::Server;
@@ -38,11 +39,11 @@ const SKIPPED: &[&str] = &[
 const REPLACEMENTS: &[&str] = &["doctor", "endpoint metrics --cluster", "top --count=1 --interval=100ms"];
 
 fn commands() -> impl Iterator<Item = &'static Command> {
-    Program::named("quoratectl").commands()
+    program("quoratectl").commands()
 }
 
 fn is_in_etcd(is_wanted: impl Fn(&Command) -> bool) -> bool {
-    ["etcdctl", "etcdutl"].iter().flat_map(|name| Program::named(name).commands()).any(is_wanted)
+    ["etcdctl", "etcdutl"].iter().flat_map(|name| program(name).commands()).any(is_wanted)
 }
 
 fn examples() -> impl Iterator<Item = &'static str> {

@@ -3,10 +3,10 @@
 use quorate_archive::{Check, Step};
 
 use super::{CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, settings};
-use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::{self, Object};
+use crate::line::Context;
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
 use crate::signals::{end_by, interrupted};

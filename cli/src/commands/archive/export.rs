@@ -15,11 +15,11 @@ use time::OffsetDateTime;
 use super::{
     Archive, CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, TIMELINE, WRITER, Workspace, end, failure, moment,
 };
-use crate::commands::Context;
 use crate::commands::export::{STDOUT, check_target, write_to};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::json::Object;
+use crate::line::Context;
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
 use crate::shell;

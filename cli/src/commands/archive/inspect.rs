@@ -3,10 +3,10 @@
 use quorate_member::archive::{self, Fork, Point, Problem, Range, Timeline};
 
 use super::{Archive, CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, TIMELINE, WRITER, Workspace, failure};
-use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::{self, Object};
+use crate::line::Context;
 use crate::print::{Show, Style, Text};
 use crate::table::Table;
 

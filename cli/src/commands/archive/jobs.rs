@@ -9,12 +9,12 @@ use quorate_api::quorate::archive::v1::{
 use quorate_member::archive::{Job, WallTime};
 use tonic::Code;
 
-use crate::commands::examine::{examine_all, only_cluster};
-use crate::commands::{Context, client_of};
 use crate::doctor::{Cluster, Member};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::json::Object;
+use crate::line::{Context, client_of};
+use crate::members::examine::{examine_all, only_cluster};
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
 

@@ -11,12 +11,12 @@ use super::attempts::{Attempts, retry_delays};
 use super::directory::{Directory, DirectoryError, name};
 use crate::cause::why_none;
 use crate::client::{Client, Config};
-use crate::commands::Context;
-use crate::commands::one_member::current_header;
 use crate::download::{DownloadError, Pace, Requirements, is_doubtful, save_to_file};
 use crate::failure::{Failure, Result, status_text};
 use crate::go;
+use crate::line::Context;
 use crate::logging::timestamp;
+use crate::members::one_member::current_header;
 use crate::print::write_stdout;
 use crate::signals::{end_by, interrupted};
 

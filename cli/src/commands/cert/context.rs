@@ -5,13 +5,14 @@ use std::path::Path;
 
 use super::names::Member;
 use crate::client::address;
-use crate::commands::{Context, contexts};
+use crate::commands::contexts;
 use crate::contexts::ContextError;
 use crate::contexts::file::Settings;
 use crate::contexts::store::{Store, absolute};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::global::CONTEXT_FLAG;
+use crate::line::Context;
 use crate::print::write_stdout;
 
 pub(super) const FLAG: Flag = Flag::string(

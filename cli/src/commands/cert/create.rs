@@ -10,9 +10,9 @@ use super::context::{self, Planned};
 use super::files::{self, Access, Batch, CertFile};
 use super::names::{self, NameError};
 use super::{CA_DAYS, CertError, DAYS, Validity};
-use crate::commands::Context;
 use crate::failure::Failure;
 use crate::flags::{Args, Flag};
+use crate::line::Context;
 use crate::print::write_stdout;
 
 pub(crate) const FLAGS: &[Flag] = &[

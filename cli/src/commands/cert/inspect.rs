@@ -6,10 +6,10 @@ use quorate_tls::pki::Cert;
 use quorate_tls::{Timestamp, TlsError};
 
 use super::files::{self, CertFile};
-use crate::commands::Context;
 use crate::expiry;
 use crate::failure::{Failure, Result};
 use crate::json::{self, Object};
+use crate::line::Context;
 use crate::print::{Show, Style, Text};
 use crate::table::Table;
 

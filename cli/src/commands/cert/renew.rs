@@ -11,10 +11,10 @@ use quorate_tls::pki::{Authority, Cert, Rejection};
 
 use super::files::{self, Access, Batch, CertFile};
 use super::{CA_DAYS, CertError, DAYS, Validity, seconds};
-use crate::commands::Context;
 use crate::expiry;
 use crate::failure::Failure;
 use crate::flags::Flag;
+use crate::line::Context;
 use crate::print::write_stdout;
 
 const WITHIN: Flag = Flag::uint("within-days", "0", "renew only certificates that expire within this many days");

@@ -8,8 +8,8 @@ use quorate_tls::{Connector, Files, Options, Trust};
 use tokio::time::timeout;
 
 use crate::client::Config;
-use crate::commands::examine::Records;
 use crate::doctor::Examined;
+use crate::members::examine::Records;
 use crate::web;
 
 /// Returns the certificates of each member that responds.

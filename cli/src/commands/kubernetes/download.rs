@@ -7,8 +7,8 @@ use std::path::Path;
 use quorate_storage::snapshot_file::DiskFile;
 
 use super::failure_at;
-use crate::commands::Context;
 use crate::failure::{Failure, Result};
+use crate::line::Context;
 use crate::print::private_stdout;
 
 /// `kubernetes download`.

@@ -17,10 +17,10 @@ use super::pace::Pace;
 use super::plan::{Cluster, Member, Membership, PODS_MAX, ScaleBlocker, Step, next_step};
 use super::{DOMAIN, Log, Pods, check_login, list_members};
 use crate::client::{Client, Config};
-use crate::commands::Context;
 use crate::connection::{Channel, Pings};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
+use crate::line::Context;
 use crate::signals::interrupted;
 use crate::web;
 

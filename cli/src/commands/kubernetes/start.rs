@@ -19,9 +19,9 @@ use super::volume::{aside, inspect, move_aside, new_token, read_token, write_tok
 use super::{DOMAIN, Log, Pods, check_login, failure_at, list_members};
 use crate::child::start_text;
 use crate::client::{Client, Config};
-use crate::commands::Context;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
+use crate::line::Context;
 use crate::signals::interrupted;
 
 pub(in crate::commands) const FLAGS: &[Flag] = &[

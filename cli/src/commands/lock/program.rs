@@ -14,12 +14,13 @@ use tokio::sync::mpsc::Receiver;
 use super::EXPIRED;
 use crate::child::{exit_code, exit_text};
 use crate::client::Client;
-use crate::commands::{Context, Tool};
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Word;
+use crate::line::Context;
 use crate::session::guard::{Guard, Order, Outcome};
 use crate::session::{Claim, Loss, Session};
+use crate::tool::Tool;
 
 /// A lock that has been acquired.
 pub(super) struct Held<'a> {

@@ -3,9 +3,9 @@
 use quorate_etcd::go::format_size;
 use quorate_storage::room::new_member_bytes;
 
-use crate::commands::Context;
-use crate::commands::invocation::Invocation;
 use crate::commands::member::NOTED_STORE_BYTES_MIN;
+use crate::line::Context;
+use crate::line::invocation::Invocation;
 use crate::migration::plan::{Plan, Stage, Step, WayBack};
 use crate::migration::{Disk, Facts, Member};
 use crate::shell;

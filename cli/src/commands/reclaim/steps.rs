@@ -18,11 +18,11 @@ use super::connection::{connect, reaches};
 use super::obstacle::{Attempted, Obstacle, exceeds_prefix_quota};
 use super::say;
 use crate::client::Client;
-use crate::commands::examine::{examine_all, only_cluster};
-use crate::commands::guarded::{guarded, is_too_large};
-use crate::commands::one_member::current_header;
 use crate::doctor::{Answer, Cluster, Member};
 use crate::failure::Failure;
+use crate::guarded::{guarded, is_too_large};
+use crate::members::examine::{examine_all, only_cluster};
+use crate::members::one_member::current_header;
 use crate::progress::Progress;
 
 /// The only key that the command writes and deletes.

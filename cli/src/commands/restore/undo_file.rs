@@ -11,10 +11,10 @@ use tokio::time::{Instant, Interval, interval};
 
 use crate::client::Client;
 use crate::commands::backup::{QUORUM_TIMEOUT, file_name};
-use crate::commands::one_member::{choose, current_header};
 use crate::download::{DownloadError, Draft, Pace};
 use crate::failure::{Failure, Result};
 use crate::go::system_error;
+use crate::members::one_member::{choose, current_header};
 
 /// The start of the file's name. The rest is the name of a scheduled backup, with its time and its cluster ID.
 const PREFIX: &str = "before-restore";

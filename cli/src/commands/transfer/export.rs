@@ -11,12 +11,13 @@ use tokio::runtime::Handle;
 
 use super::write::Writer;
 use super::{Entry, keys};
+use crate::commands::changes;
 use crate::commands::export::{STDOUT, check_target};
-use crate::commands::snapshot_keys::{self, Snapshot};
-use crate::commands::{Context, changes};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::history::{Filter, History, Keys};
+use crate::line::Context;
+use crate::options::snapshot_keys::{self, Snapshot};
 use crate::print::stdout_failure;
 use crate::progress::{self, Progress};
 use crate::signals::{Noted, end_by};

@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use super::input::{self, Metered};
 use super::spool::Spool;
 use super::{Entry, FORMAT, keys, preamble};
-use crate::commands::guarded::is_kubernetes_object;
+use crate::guarded::is_kubernetes_object;
 use crate::progress::Progress;
 use crate::small_json::Budget;
 use crate::{escape, go, terminal};

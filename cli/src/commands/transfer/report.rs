@@ -4,10 +4,10 @@ use quorate_api::mvccpb::KeyValue;
 
 use super::leases::Policy;
 use super::{Entry, keys};
-use crate::commands::Context;
-use crate::commands::values::Decoder;
 use crate::escape;
 use crate::json::Object;
+use crate::line::Context;
+use crate::options::values::Decoder;
 use crate::print::{Format, shown};
 
 #[derive(Clone, Copy, PartialEq, Eq)]

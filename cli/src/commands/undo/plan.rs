@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_api::mvccpb::KeyValue;
 
-use crate::commands::guarded::{TXN_BYTES, is_kubernetes_object};
 use crate::failure::Result;
+use crate::guarded::{TXN_BYTES, is_kubernetes_object};
 use crate::history::{Change, Difference, Differences, History, Keys, Scan, Span, is_same};
 
 /// The cluster, keys and revisions that a plan is for.

@@ -7,11 +7,11 @@ use quorate_api::etcdserverpb::RangeRequest;
 
 use super::plan::{Plan, State, Step};
 use crate::client::overlapping;
-use crate::commands::values::Decoder;
 use crate::escape;
 use crate::failure::Result;
 use crate::history::History;
 use crate::json::{Object, list};
+use crate::options::values::Decoder;
 use crate::print::{Show, Style, Text, shown};
 
 pub(super) struct Report<'a> {

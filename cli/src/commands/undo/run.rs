@@ -14,9 +14,9 @@ use tonic::{Code, Status};
 
 use super::plan::{Plan, State, Step};
 use crate::client::may_pass;
-use crate::commands::guarded::{RETRIES_MAX, guarded, is_too_large, round_keys};
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
+use crate::guarded::{RETRIES_MAX, guarded, is_too_large, round_keys};
 use crate::history::{History, Replay};
 use crate::progress::Progress;
 

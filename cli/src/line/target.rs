@@ -6,18 +6,19 @@ use std::path::Path;
 use std::sync::Once;
 
 use crate::client_config::redacted;
-use crate::commands::{Command, Tool, table};
 use crate::contexts::parent::Parent;
 use crate::contexts::selection::{self, Selection};
 use crate::escape;
 use crate::failure::Result;
 use crate::flags::Args;
 use crate::global::{GLOBAL_FLAGS, environment, variable_of};
+use crate::line::{Command, Program};
 use crate::terminal::{Colour, is_read_on};
+use crate::tool::Tool;
 
 /// The origin of a command's connection settings.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(crate) struct Target {
     /// An invalid context fails only the commands that connect.
     selection: Result<Selection>,
     /// The variables that `--context` has replaced.
@@ -43,14 +44,14 @@ impl Default for Target {
 
 impl Target {
     /// Adds the settings from variables and from the context to the `args` of `command`, or of a completion.
-    pub(super) fn choose(
-        tool: Tool,
+    pub(crate) fn choose(
+        program: &Program,
         command: Option<&Command>,
         args: &mut Args,
         vars: &BTreeMap<String, String>,
     ) -> Result<Self> {
-        let of_group = command.and_then(|it| table::group(it.first_word())).map_or(&[][..], |group| group.flags);
-        if tool != Tool::Quoratectl {
+        let of_group = command.and_then(|it| program.group(it.first_word())).map_or(&[][..], |group| group.flags);
+        if program.tool != Tool::Quoratectl {
             return environment(args, of_group, vars).map(|()| Self::default());
         }
         // The flags of these commands describe a context, so the shell's connection variables are ignored.
@@ -69,27 +70,27 @@ impl Target {
     }
 
     /// Fails if the chosen context cannot be used.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         self.selection.clone().map(drop)
     }
 
     /// Returns the name of the context that the command uses.
-    pub(super) fn used(&self) -> Option<&str> {
+    pub(crate) fn used(&self) -> Option<&str> {
         if let Ok(Selection::Used(name)) = &self.selection { Some(name) } else { None }
     }
 
     /// Returns the name of the context from which the command has its login.
-    pub(super) fn of_login(&self) -> Option<&str> {
+    pub(crate) fn of_login(&self) -> Option<&str> {
         self.used().filter(|_| !self.has_own_login)
     }
 
     /// Whether a context is chosen, but the command has other endpoints.
-    pub(super) fn is_bypassed(&self) -> bool {
+    pub(crate) fn is_bypassed(&self) -> bool {
         matches!(self.selection, Ok(Selection::Bypassed(_)))
     }
 
     /// Returns a command for `program`, in which quoratectl uses the cluster of this command by default.
-    pub(super) fn child(
+    pub(crate) fn child(
         &self,
         args: &Args,
         vars: &BTreeMap<String, String>,
@@ -111,7 +112,7 @@ impl Target {
     }
 
     /// Names the context on a terminal, before `status` or a destructive command connects.
-    pub(super) fn announce(&self, args: &Args) {
+    pub(crate) fn announce(&self, args: &Args) {
         let endpoints = Vec::from_iter(args.strings("endpoints").iter().map(|endpoint| redacted(endpoint)));
         let place = match (args.string("discovery-srv"), &endpoints[..]) {
             ("", [first, more @ ..]) if !more.is_empty() => format!("{first} and {} more", more.len()),
@@ -129,7 +130,7 @@ impl Target {
     }
 
     /// Returns a sentence about the context, for the hint after a failed connection.
-    pub(super) fn explain(&self) -> Option<String> {
+    pub(crate) fn explain(&self) -> Option<String> {
         match self.selection.as_ref().ok()? {
             Selection::None => None,
             Selection::Used(name) => Some(format!("The context is {name}. Change it with \"context set {name}\".")),
@@ -141,7 +142,7 @@ impl Target {
     }
 
     /// Returns a hint if the chosen context cannot be used and `error` reports that.
-    pub(super) fn hint(&self, error: &str) -> Option<String> {
+    pub(crate) fn hint(&self, error: &str) -> Option<String> {
         self.selection.as_ref().err().filter(|failure| failure.message.as_deref() == Some(error))?;
         Some("Run \"context list\" to check the contexts, or pass --context \"\" to use none.".to_owned())
     }
@@ -153,7 +154,7 @@ mod tests {
 
     #[test]
     fn no_command_has_a_flag_that_hides_the_context() {
-        for command in table::TABLE {
+        for command in crate::commands::program("quoratectl").commands() {
             assert!(command.flags.iter().all(|flag| flag.name != crate::global::CONTEXT_FLAG.name), "{}", command.name);
         }
     }

@@ -10,31 +10,19 @@ use tokio::time::timeout;
 
 use crate::cause::{Cause, probe_all};
 use crate::client::{Client, Config};
-use crate::commands::definition::Argument;
-use crate::commands::{Command, Context, Program};
 use crate::contexts::file;
 use crate::contexts::selection::{applicable, endpoint_variable};
 use crate::doctor::{disk_shortage, free_space, memory_shortage};
 use crate::escape;
 use crate::flags::{Args, Flag, Word};
 use crate::global;
+use crate::line::definition::Argument;
+use crate::line::find::equivalent;
+use crate::line::{Command, Context, Program};
 use crate::terminal::{self, is_read_on};
 
 /// The timeout for contacting the cluster to improve a hint.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Command names from other tools, and their equivalents.
-const OTHER_NAMES: &[(&str, &str)] = &[
-    ("cat", "get"),
-    ("delete", "del"),
-    ("keys", "ls"),
-    ("list", "ls"),
-    ("read", "get"),
-    ("remove", "del"),
-    ("rm", "del"),
-    ("set", "put"),
-    ("write", "put"),
-];
 
 /// Flags of the server, and the flags that a client needs to match them.
 const SERVER_FLAGS: &[(&str, &str)] = &[
@@ -104,11 +92,6 @@ fn similar_flag<'a>(flags: impl Iterator<Item = &'a Flag>, typed: &str) -> Optio
     let loose = || similar.filter(|(it, _)| *it >= SIMILARITY).max_by(|(a, _), (b, _)| a.total_cmp(b));
     let name = close.or_else(|| loose().map(|(_, name)| name))?;
     Some(format!("Did you mean --{name}?"))
-}
-
-/// Returns the command that other tools call `typed`.
-pub(super) fn equivalent(typed: &str) -> Option<&'static str> {
-    OTHER_NAMES.iter().find(|(name, _)| *name == typed).map(|(_, command)| *command)
 }
 
 fn meant(program: &Program, typed: &str) -> Option<String> {
@@ -351,7 +334,7 @@ mod tests {
 
     #[test]
     fn other_names_of_commands_are_understood() {
-        let meant = |typed| meant(&Program::named("quoratectl"), typed).unwrap_or_default();
+        let meant = |typed| meant(&crate::commands::program("quoratectl"), typed).unwrap_or_default();
         assert_eq!(meant("delete"), "Did you mean: del; context delete; role delete; user delete");
         assert_eq!(meant("health"), "Did you mean: endpoint health");
         assert!(meant("status").contains("endpoint status") && meant("keys") == "Did you mean: ls");
@@ -366,7 +349,7 @@ mod tests {
         assert_eq!(meant("unknown flag: --prefx").unwrap(), "Did you mean --prefix?");
         assert_eq!(meant("unknown shorthand flag: 'p' in -prefix").unwrap(), "Did you mean --prefix?");
         assert_eq!(meant("unknown flag: --nonsense"), None);
-        let global = |line: &str| global_flag_meant(&Program::named("quoratectl"), line.split(' '));
+        let global = |line: &str| global_flag_meant(&crate::commands::program("quoratectl"), line.split(' '));
         assert_eq!(global("--debgu get a").unwrap(), "Did you mean --debug?");
         assert_eq!(global("--endpont a get b").unwrap(), "Did you mean --endpoints?");
         assert_eq!(global("--debug gte a --prefix"), None);

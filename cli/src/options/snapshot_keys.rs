@@ -19,14 +19,14 @@ use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::progress::Progress;
 
-pub(super) const REV: Flag = Flag::int("rev", "0", "revision to read at (0 means the latest)");
-pub(super) const SKIP_HASH_CHECK: Flag =
+pub(crate) const REV: Flag = Flag::int("rev", "0", "revision to read at (0 means the latest)");
+pub(crate) const SKIP_HASH_CHECK: Flag =
     Flag::bool("skip-hash-check", "read the file of --snapshot even if its checksum is wrong or missing");
-pub(super) const SNAPSHOT: Flag =
+pub(crate) const SNAPSHOT: Flag =
     Flag::string("snapshot", "", "read this snapshot file of Quorate or etcd instead of contacting the cluster");
 
 /// Whether the command must read a snapshot.
-pub(super) fn is_wanted(args: &Args) -> Result<bool> {
+pub(crate) fn is_wanted(args: &Args) -> Result<bool> {
     let is_given = args.is_given(SNAPSHOT.name);
     if (is_given || args.bool(SKIP_HASH_CHECK.name)) && args.string(SNAPSHOT.name).is_empty() {
         return Err(Failure::bad_args("name the snapshot file with --snapshot FILE"));
@@ -35,12 +35,12 @@ pub(super) fn is_wanted(args: &Args) -> Result<bool> {
 }
 
 /// Returns the value of [`REV`].
-pub(super) fn revision(args: &Args) -> Result<i64> {
+pub(crate) fn revision(args: &Args) -> Result<i64> {
     Some(args.int(REV.name)).filter(|rev| *rev >= 0).ok_or_else(|| Failure::bad_args("--rev must not be negative"))
 }
 
 /// Returns a sentence for a user who has found no keys, and may have given a file instead of the prefix.
-pub(super) fn hint(args: &Args, prefix: &[u8]) -> &'static str {
+pub(crate) fn hint(args: &Args, prefix: &[u8]) -> &'static str {
     let is_file = !args.is_given(SNAPSHOT.name) && str::from_utf8(prefix).is_ok_and(|name| Path::new(name).is_file());
     if is_file { " The argument is a key prefix. To read a snapshot file, use --snapshot FILE." } else { "" }
 }
@@ -55,19 +55,19 @@ struct Put {
 }
 
 /// A range of keys at one revision. The keys are in memory, and the values stay in the file.
-pub(super) struct Snapshot {
+pub(crate) struct Snapshot {
     path: String,
     file: EtcdFile<DiskFile>,
     puts: BTreeMap<Box<[u8]>, Put>,
     /// The granted TTL of each lease.
-    pub(super) leases: BTreeMap<i64, i64>,
+    pub(crate) leases: BTreeMap<i64, i64>,
     /// The file's newest revision.
-    pub(super) revision: i64,
+    pub(crate) revision: i64,
 }
 
 impl Snapshot {
     /// Reads the `key` and `range_end` of a request from the file that `args` name. The revision 0 is the newest one.
-    pub(super) fn open(args: &Args, (start, end): (Bytes, Bytes), revision: i64) -> Result<Self> {
+    pub(crate) fn open(args: &Args, (start, end): (Bytes, Bytes), revision: i64) -> Result<Self> {
         let path = args.string(SNAPSHOT.name);
         let progress = Progress::endless("reading the snapshot");
         let file = offline::open(path.as_ref()).map_err(|error| Failure::error(error.to_string()))?;
@@ -103,12 +103,12 @@ impl Snapshot {
     }
 
     /// Returns the keys in ascending order.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.puts.keys().map(|key| &key[..])
     }
 
     /// Reads one of the [`keys`](Self::keys).
-    pub(super) fn read(&self, key: &[u8], with_value: bool) -> Result<KeyValue> {
+    pub(crate) fn read(&self, key: &[u8], with_value: bool) -> Result<KeyValue> {
         let Put { create_revision, mod_revision, sub, version, lease } = self.puts[key];
         let value = with_value.then(|| self.file.value(Revision(mod_revision), sub)).transpose();
         // The value would otherwise keep its whole page in memory.
@@ -118,7 +118,7 @@ impl Snapshot {
     }
 
     /// Answers `request` as a server does.
-    pub(super) fn range(args: &Args, request: &RangeRequest) -> Result<RangeResponse> {
+    pub(crate) fn range(args: &Args, request: &RangeRequest) -> Result<RangeResponse> {
         if request.key.is_empty() {
             return Err(Failure::error("etcdserver: key is not provided"));
         }
@@ -155,7 +155,7 @@ fn compare(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {
 }
 
 /// Verifies the checksum of `--snapshot`, because a damaged value would look like data. A data directory has none.
-pub(super) fn verify(args: &Args, progress: &Progress) -> Result<()> {
+pub(crate) fn verify(args: &Args, progress: &Progress) -> Result<()> {
     /// The size of a database without a checksum is a multiple of this.
     const SECTOR_BYTES: u64 = 512;
     let name = args.string(SNAPSHOT.name);

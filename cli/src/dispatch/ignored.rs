@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::commands::definition::Argument;
-use crate::commands::{Command, del_preview};
+use crate::commands::del_preview;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind, Word};
 use crate::global::{GLOBAL_FLAGS, variable_of};
 use crate::go;
+use crate::line::Command;
+use crate::line::definition::Argument;
 
 /// Fails if `command` has more arguments than it uses. The message omits them, because they may be a part of a secret.
 pub(super) fn check_arguments(command: &Command, args: &Args) -> Result<()> {

@@ -7,14 +7,14 @@ use crate::flags::Args;
 use crate::go;
 
 /// Returns the value of `flag`.
-pub(super) fn duration(args: &Args, flag: &str) -> Result<Duration> {
+pub(crate) fn duration(args: &Args, flag: &str) -> Result<Duration> {
     let text = args.string(flag);
     let invalid = || Failure::bad_args(format!("--{flag} needs seconds, or a time such as 30s or 5m, but is {text:?}"));
     parse(text).ok_or_else(invalid)
 }
 
 /// Returns the value of `flag` in whole seconds.
-pub(super) fn ttl(args: &Args, flag: &str) -> Result<i64> {
+pub(crate) fn ttl(args: &Args, flag: &str) -> Result<i64> {
     let text = args.string(flag);
     match parse(text).filter(|ttl| ttl.subsec_nanos() == 0).and_then(|ttl| ttl.as_secs().try_into().ok()) {
         Some(seconds @ 1..) => Ok(seconds),

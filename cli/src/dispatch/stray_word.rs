@@ -2,9 +2,10 @@
 
 use quorate_system::argv::closest;
 
-use crate::commands::definition::Group;
-use crate::commands::{Program, Tool};
 use crate::failure::Result;
+use crate::line::Program;
+use crate::line::definition::Group;
+use crate::tool::Tool;
 
 /// Commands, and the verbs that other tools have for them.
 const OTHER_VERBS: &[(&str, &[&str])] = &[

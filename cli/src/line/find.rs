@@ -3,16 +3,29 @@
 
 use strsim::levenshtein;
 
-use crate::commands::definition::Group;
-use crate::commands::table::{self, TABLE};
-use crate::commands::{Command, Program, Tool, advice};
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Kind, Word};
+use crate::line::definition::Group;
+use crate::line::{Command, Program};
+use crate::tool::Tool;
 use crate::{global, go};
+
+/// Command names from other tools, and their equivalents.
+const OTHER_NAMES: &[(&str, &str)] = &[
+    ("cat", "get"),
+    ("delete", "del"),
+    ("keys", "ls"),
+    ("list", "ls"),
+    ("read", "get"),
+    ("remove", "del"),
+    ("rm", "del"),
+    ("set", "put"),
+    ("write", "put"),
+];
 
 /// The command that a command line names.
 #[derive(Debug)]
-pub(super) enum Found {
+pub(crate) enum Found {
     /// A runnable command.
     Command(&'static Command),
     /// A command group without a subcommand, such as `lease`.
@@ -23,7 +36,7 @@ pub(super) enum Found {
 
 impl Found {
     /// The accepted flags, not including the global flags.
-    pub(super) fn flags(&self, tool: Tool) -> &'static [Flag] {
+    pub(crate) fn flags(&self, tool: Tool) -> &'static [Flag] {
         match self {
             Self::Command(command) => command.flags_in(tool),
             Self::Group(group) => group.flags,
@@ -33,10 +46,10 @@ impl Found {
 }
 
 /// A word that is neither a command nor a unique abbreviation.
-pub(super) struct UnknownCommand(String);
+pub(crate) struct UnknownCommand(String);
 
 /// Finds the command in `raw`, and returns the other words. Prints a usage error if the command is unknown.
-pub(super) fn find(program: &Program, raw: Vec<Word>) -> Result<(Found, Vec<Word>)> {
+pub(crate) fn find(program: &Program, raw: Vec<Word>) -> Result<(Found, Vec<Word>)> {
     lookup(program, raw).map_err(|UnknownCommand(typed)| {
         let more = format!("Run '{} --help' for usage.", program.name);
         program.refuse(&unknown(program, &typed), &more)
@@ -44,14 +57,14 @@ pub(super) fn find(program: &Program, raw: Vec<Word>) -> Result<(Found, Vec<Word
 }
 
 /// Finds the command in `raw`, and returns the other words.
-pub(super) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Result<(Found, Vec<Word>), UnknownCommand> {
+pub(crate) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Result<(Found, Vec<Word>), UnknownCommand> {
     let flags: Vec<&Flag> = program.global_flags().iter().collect();
     // As in cobra, `--help` is known to take no value only before the first word.
     let first = positions(&[&flags[..], &[&global::HELP_FLAG]].concat(), &raw).first().copied();
     let Some(at) = first else { return Ok((Found::Nothing, raw)) };
     let typed = String::from_utf8_lossy(&raw.remove(at)).into_owned();
     // `s` is short for `snapshot` in etcd's tools, so our own commands must not make it ambiguous.
-    let is_etcds = |word: &&str| TABLE.iter().any(|it| it.first_word() == *word && !it.is_own());
+    let is_etcds = |word: &&str| program.table.commands.iter().any(|it| it.first_word() == *word && !it.is_own());
     let older = unique(&typed, program.first_words().filter(is_etcds));
     let Some(first) = older.or_else(|| unique(&typed, program.first_words())) else {
         return Err(UnknownCommand(typed));
@@ -67,13 +80,18 @@ pub(super) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Resu
         raw.remove(at);
         return Ok((Found::Command(command), raw));
     }
-    let found = own.map(Found::Command).or_else(|| table::group(first).map(Found::Group));
+    let found = own.map(Found::Command).or_else(|| program.group(first).map(Found::Group));
     Ok((found.ok_or(UnknownCommand(typed))?, raw))
+}
+
+/// Returns the command that other tools call `typed`.
+pub(crate) fn equivalent(typed: &str) -> Option<&'static str> {
+    OTHER_NAMES.iter().find(|(name, _)| *name == typed).map(|(_, command)| *command)
 }
 
 /// Refuses arguments that are not UTF-8 where `command` needs text, such as a user's name or a path. Replacing the bytes
 /// would name another user or file.
-pub(super) fn check_text_arguments(command: &Command, arguments: &[Word]) -> Result<()> {
+pub(crate) fn check_text_arguments(command: &Command, arguments: &[Word]) -> Result<()> {
     let count = command.bytes_from.unwrap_or(arguments.len());
     match arguments.iter().take(count).find(|word| str::from_utf8(word).is_err()) {
         Some(word) => Err(Failure::bad_args(format!("an argument is not UTF-8: {}", go::quote(word)))),
@@ -82,7 +100,7 @@ pub(super) fn check_text_arguments(command: &Command, arguments: &[Word]) -> Res
 }
 
 /// The positions of the words in `raw` that are neither flags nor flag values.
-pub(super) fn positions(flags: &[&Flag], raw: &[Word]) -> Vec<usize> {
+pub(crate) fn positions(flags: &[&Flag], raw: &[Word]) -> Vec<usize> {
     let is_switch = |is_it: &dyn Fn(&Flag) -> bool| flags.iter().any(|flag| flag.kind == Kind::Bool && is_it(flag));
     let takes_next = |word: &[u8]| match word {
         [b'-', b'-', name @ ..] => !word.contains(&b'=') && !is_switch(&|flag| flag.name.as_bytes() == name),
@@ -102,7 +120,7 @@ pub(super) fn positions(flags: &[&Flag], raw: &[Word]) -> Vec<usize> {
 }
 
 /// Returns the name that equals `typed`, or the only name that starts with it.
-pub(super) fn unique(typed: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+pub(crate) fn unique(typed: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let mut candidates: Vec<&str> = names.filter(|name| name.starts_with(typed)).collect();
     candidates.dedup();
     match candidates.as_slice() {
@@ -112,11 +130,11 @@ pub(super) fn unique(typed: &str, names: impl Iterator<Item = &'static str>) -> 
 }
 
 /// The error message for an unknown command, with suggestions.
-pub(super) fn unknown(program: &Program, typed: &str) -> String {
+pub(crate) fn unknown(program: &Program, typed: &str) -> String {
     /// The maximum edit distance of a suggestion.
     const DISTANCE_MAX: usize = 2;
     let lower = typed.to_lowercase();
-    let is_similar = |name: &&str| match advice::equivalent(typed).filter(|_| program.tool == Tool::Quoratectl) {
+    let is_similar = |name: &&str| match equivalent(typed).filter(|_| program.tool == Tool::Quoratectl) {
         Some(equivalent) => *name == equivalent,
         None => name.starts_with(&lower) || levenshtein(&lower, name) <= DISTANCE_MAX,
     };
@@ -130,7 +148,7 @@ mod tests {
     use super::*;
 
     fn found(program: &str, line: &str) -> Option<(&'static str, Vec<String>)> {
-        let program = Program::named(program);
+        let program = crate::commands::program(program);
         match find(&program, line.split(' ').map(|word| word.as_bytes().to_vec()).collect()).ok()? {
             (Found::Command(command), rest) => {
                 Some((command.name, rest.into_iter().map(|word| String::from_utf8(word).unwrap()).collect()))
@@ -176,7 +194,7 @@ mod tests {
 
     #[test]
     fn similar_names_are_proposed() {
-        let unknown = |typed| unknown(&Program::named("etcdctl"), typed);
+        let unknown = |typed| unknown(&crate::commands::program("etcdctl"), typed);
         assert_eq!(
             unknown("l"),
             "unknown command \"l\" for \"etcdctl\"\n\nDid you mean this?\n\tdel\n\tlease\n\tlock\n"
@@ -185,7 +203,7 @@ mod tests {
             unknown("Get"),
             "unknown command \"Get\" for \"etcdctl\"\n\nDid you mean this?\n\tget\n\tput\n\tdel\n"
         );
-        assert!(super::unknown(&Program::named("quoratectl"), "rm").ends_with("this?\n\tdel\n"));
+        assert!(super::unknown(&crate::commands::program("quoratectl"), "rm").ends_with("this?\n\tdel\n"));
         assert_eq!(unknown("nonsense"), "unknown command \"nonsense\" for \"etcdctl\"");
     }
 }

@@ -7,17 +7,17 @@ use std::fmt;
 
 use quorate_system::secrets;
 
-use super::Context;
 use crate::contexts::file::{PATHS, Settings};
 use crate::contexts::parent::SWITCHES;
 use crate::contexts::selection::{CLUSTER_FLAGS, has_cluster_variable};
 use crate::contexts::store::Store;
 use crate::flags::Flag;
 use crate::global::{CONTEXT_FLAG, GLOBAL_FLAGS, variable_of};
+use crate::line::Context;
 use crate::shell;
 
 /// The program and its connection flags, as words for a shell. Each flag starts with a space.
-pub(super) struct Invocation {
+pub(crate) struct Invocation {
     /// The program's name, and `--context` if it is needed.
     program: String,
     has_context: bool,
@@ -29,7 +29,7 @@ pub(super) struct Invocation {
 
 impl Invocation {
     /// Describes how the command of `context` connects.
-    pub(super) fn of(context: &Context) -> Self {
+    pub(crate) fn of(context: &Context) -> Self {
         let name = context.target.used();
         let mut program = shell::word(&context.program.name);
         let given = context.args.is_given(CONTEXT_FLAG.name).then(|| context.args.string(CONTEXT_FLAG.name));
@@ -51,7 +51,7 @@ impl Invocation {
 
     /// Returns the start of a command for one `endpoint` of the cluster. Without a context it sets the variable, because
     /// `--endpoints` would conflict with an exported one.
-    pub(super) fn at(&self, endpoint: &str) -> String {
+    pub(crate) fn at(&self, endpoint: &str) -> String {
         let Self { program, access, .. } = self;
         let endpoint = shell::word(endpoint);
         match self.has_context {

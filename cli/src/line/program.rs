@@ -2,15 +2,42 @@
 
 use quorate_system::secrets;
 
-use crate::commands::find::Found;
-use crate::commands::table::TABLE;
-use crate::commands::{Command, GLOBAL_FLAGS, Program, Tool, help};
 use crate::failure::Failure;
 use crate::flags::Flag;
+use crate::global::GLOBAL_FLAGS;
+use crate::line::definition::{Group, Table};
+use crate::line::find::Found;
+use crate::line::{Command, help};
+use crate::tool::Tool;
+
+/// The name and behaviour of the running program.
+#[derive(Clone, Debug)]
+pub struct Program {
+    /// The name that messages use.
+    pub name: String,
+    /// The tool whose commands are available.
+    pub tool: Tool,
+    pub(crate) table: &'static Table,
+}
 
 impl Program {
+    /// The program that was started under `name`.
+    pub(crate) fn new(name: &str, table: &'static Table) -> Self {
+        let tool = match name {
+            "etcdctl" => Tool::Etcdctl,
+            "etcdutl" => Tool::Etcdutl,
+            _ => Tool::Quoratectl,
+        };
+        Self { name: name.to_owned(), tool, table }
+    }
+
+    /// Returns the command group with this name.
+    pub(crate) fn group(&self, name: &str) -> Option<&'static Group> {
+        self.table.groups.iter().find(|group| group.name == name)
+    }
+
     /// Prints a usage error and `help` as etcd's tools do, and returns the failure to exit with.
-    pub(super) fn refuse(&self, error: &str, help: &str) -> Failure {
+    pub(crate) fn refuse(&self, error: &str, help: &str) -> Failure {
         // The rest of such a word may be a password, as in `-uroot:secret`.
         let error = match error.split_once(" in -") {
             Some((start, _)) if self.tool == Tool::Quoratectl && start.starts_with("unknown shorthand") => start,
@@ -25,14 +52,14 @@ impl Program {
     }
 
     /// Prints a usage error, followed by the usage of `found`.
-    pub(super) fn misuse(&self, error: &str, found: &Found) -> Failure {
+    pub(crate) fn misuse(&self, error: &str, found: &Found) -> Failure {
         let help = help::text(self, found);
         self.refuse(error, help.find("Usage:").map_or("", |at| &help[at..]))
     }
 
     /// This program's rows of the table.
     fn rows(&self) -> Vec<&'static Command> {
-        TABLE.iter().filter(|command| command.tools.contains(&self.tool)).collect()
+        self.table.commands.iter().filter(|command| command.tools.contains(&self.tool)).collect()
     }
 
     /// The commands that this program offers, sorted by name.
@@ -43,7 +70,7 @@ impl Program {
     }
 
     /// The top-level commands, and the first command of each group.
-    pub(super) fn heads(&self) -> impl Iterator<Item = &'static Command> + use<> {
+    pub(crate) fn heads(&self) -> impl Iterator<Item = &'static Command> + use<> {
         let mut commands = self.rows();
         commands.dedup_by_key(|command| command.first_word());
         commands.into_iter()
@@ -55,7 +82,7 @@ impl Program {
     }
 
     /// The commands that have a second word after `first`, each with that word.
-    pub(super) fn subcommands(&self, first: &str) -> impl Iterator<Item = (&'static str, &'static Command)> {
+    pub(crate) fn subcommands(&self, first: &str) -> impl Iterator<Item = (&'static str, &'static Command)> {
         self.commands().filter_map(move |command| Some((command.name.strip_prefix(first)?.strip_prefix(' ')?, command)))
     }
 
@@ -70,7 +97,7 @@ impl Program {
 
     /// The flags that this program accepts only without a command. etcd's tools reject `--version`, and scripts use that
     /// to tell them from the etcdctl of API version 2.
-    pub(super) fn own_flags(&self) -> &'static [Flag] {
+    pub(crate) fn own_flags(&self) -> &'static [Flag] {
         const VERSION: &[Flag] = &[Flag::bool("version", "show version information")];
         if self.tool == Tool::Quoratectl { VERSION } else { &[] }
     }
@@ -81,7 +108,7 @@ impl Program {
         match self.tool {
             Tool::Etcdctl => GLOBAL_FLAGS,
             Tool::Quoratectl => crate::global::QUORATECTL_FLAGS,
-            Tool::Etcdutl => super::offline::GLOBAL_FLAGS,
+            Tool::Etcdutl => self.table.etcdutl_flags,
         }
     }
 }

@@ -5,16 +5,16 @@ use std::io::stdout;
 use quorate_api::mvccpb::KeyValue;
 use quorate_values::{Decoded, Line, ManagedFields, is_binary_object};
 
-use crate::commands::Context;
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
+use crate::line::Context;
 use crate::print::Format;
 use crate::terminal::{Colour, is_read_on};
 
-pub(super) const DECODE: Flag = Flag::bool("decode", "show Kubernetes objects as YAML, indent JSON, and escape text");
-pub(super) const DECODE_CHANGES: Flag = Flag::bool("decode", "show each change as a line diff of the decoded values");
-pub(super) const MANAGED_FIELDS: Flag =
+pub(crate) const DECODE: Flag = Flag::bool("decode", "show Kubernetes objects as YAML, indent JSON, and escape text");
+pub(crate) const DECODE_CHANGES: Flag = Flag::bool("decode", "show each change as a line diff of the decoded values");
+pub(crate) const MANAGED_FIELDS: Flag =
     Flag::bool("show-managed-fields", "keep metadata.managedFields in decoded Kubernetes objects");
 
 /// The values that are decoded.
@@ -27,14 +27,14 @@ enum Scope {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Decoder {
+pub(crate) struct Decoder {
     scope: Scope,
-    pub(super) managed_fields: ManagedFields,
+    pub(crate) managed_fields: ManagedFields,
 }
 
 impl Decoder {
     /// Reads the flags of a command that has `--decode`.
-    pub(super) fn new(context: &Context) -> Result<Self> {
+    pub(crate) fn new(context: &Context) -> Result<Self> {
         let is_plain = context.printer.format == Format::Simple && !context.printer.style.hex;
         let scope = match (context.args.bool(DECODE.name), is_plain) {
             (true, true) => Scope::All,
@@ -46,24 +46,24 @@ impl Decoder {
     }
 
     /// Returns a decoder for a command that always decodes.
-    pub(super) fn of_all_values(context: &Context) -> Self {
+    pub(crate) fn of_all_values(context: &Context) -> Self {
         let shows = context.args.bool(MANAGED_FIELDS.name);
         Self { scope: Scope::All, managed_fields: if shows { ManagedFields::Show } else { ManagedFields::Omit } }
     }
 
     /// Whether any value may be decoded.
-    pub(super) fn is_active(self) -> bool {
+    pub(crate) fn is_active(self) -> bool {
         self.scope != Scope::None
     }
 
     /// Whether the value of `kv` is decoded.
-    pub(super) fn applies_to(self, kv: &KeyValue) -> bool {
+    pub(crate) fn applies_to(self, kv: &KeyValue) -> bool {
         self.scope == Scope::All || self.scope == Scope::BinaryObjects && is_binary_object(&kv.value)
     }
 
     /// Replaces each value with its text. With `separates`, the texts are printed without keys, so a `---` goes between
     /// YAML documents.
-    pub(super) fn replace<'a>(self, kvs: impl IntoIterator<Item = &'a mut KeyValue>, separates: bool) {
+    pub(crate) fn replace<'a>(self, kvs: impl IntoIterator<Item = &'a mut KeyValue>, separates: bool) {
         for (index, kv) in kvs.into_iter().filter(|kv| self.applies_to(kv)).enumerate() {
             let Decoded { format, mut text, .. } = quorate_values::decode(&kv.value, self.managed_fields);
             if separates && index > 0 && format == quorate_values::Format::Yaml {
@@ -74,7 +74,7 @@ impl Decoder {
     }
 
     /// Returns indented lines that show how a key has changed. `None` is a missing key.
-    pub(super) fn diff(self, before: Option<&KeyValue>, after: Option<&KeyValue>) -> String {
+    pub(crate) fn diff(self, before: Option<&KeyValue>, after: Option<&KeyValue>) -> String {
         let [old, new] = [before, after].map(|kv| Some(quorate_values::decode(&kv?.value, self.managed_fields).text));
         let mut lines = Vec::from_iter(quorate_values::diff(old.as_deref(), new.as_deref()).iter().map(paint));
         if let (Some(before), Some(after), true) = (before, after, lines.is_empty()) {

@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, Shared, join_all, select_ok};
 use quorate_api::etcdserverpb::{self as pb, MemberListRequest, StatusRequest};
 use quorate_api::quorate::upgrade::v1::LevelsRequest;
 use quorate_doctor::cause::Problem;
-pub(super) use quorate_doctor::cluster::Records;
+pub(crate) use quorate_doctor::cluster::Records;
 use quorate_doctor::kind;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -101,7 +101,7 @@ impl Examinations {
 }
 
 /// Examines the given endpoints, and the remaining members of their clusters.
-pub(super) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
+pub(crate) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
     let examinations = Examinations::default();
     let mut given = tokio::select! {
         given = examinations.of_each(client, &client.config().endpoints) => given,
@@ -145,7 +145,7 @@ pub(super) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
 }
 
 /// Returns the examined cluster. Fails unless there is exactly one.
-pub(super) fn only_cluster(Examined { mut clusters, unreachable, .. }: Examined) -> Result<Cluster> {
+pub(crate) fn only_cluster(Examined { mut clusters, unreachable, .. }: Examined) -> Result<Cluster> {
     if clusters.len() > 1 {
         return Err(several_clusters(clusters.len()));
     }
@@ -154,7 +154,7 @@ pub(super) fn only_cluster(Examined { mut clusters, unreachable, .. }: Examined)
 }
 
 /// The failure of a command that needs one cluster, but has found this many.
-pub(super) fn several_clusters(count: usize) -> Failure {
+pub(crate) fn several_clusters(count: usize) -> Failure {
     Failure::error(format!("the endpoints belong to {count} clusters: pass only those of one cluster"))
 }
 
@@ -167,7 +167,7 @@ fn is_running(cause: &Cause) -> bool {
 }
 
 /// Fetches the reports of the members that run Quorate, and returns them by member ID.
-pub(super) async fn reports(client: &Client, cluster: &Cluster, records: &Records) -> BTreeMap<u64, Report> {
+pub(crate) async fn reports(client: &Client, cluster: &Cluster, records: &Records) -> BTreeMap<u64, Report> {
     let url = |member: &Member| match &member.answer {
         Ok(answer) => answer.quorate.as_ref().map(|_| answer.endpoint.clone()),
         Err(cause) if is_running(cause) => records.get(&(cluster.id, member.id))?.client_ur_ls.first().cloned(),
@@ -321,7 +321,7 @@ async fn has_quorate_api(one: &Client) -> std::result::Result<bool, Status> {
 }
 
 /// Returns a client with a token from a voter, if a learner of `cluster` would otherwise be asked for a login.
-pub(super) async fn client_for_learners(client: &Arc<Client>, cluster: &Cluster) -> Arc<Client> {
+pub(crate) async fn client_for_learners(client: &Arc<Client>, cluster: &Cluster) -> Arc<Client> {
     if client.config().user.is_some()
         && cluster.answers().any(|answer| answer.status.is_learner)
         && let Some(voter) = cluster.answers().find(|answer| !answer.status.is_learner)
@@ -335,7 +335,7 @@ pub(super) async fn client_for_learners(client: &Arc<Client>, cluster: &Cluster)
 
 /// Polls lagging members for up to [`CATCH_UP`], and records whether they reached the highest index that any member
 /// reported.
-pub(super) async fn catch_up(client: &Arc<Client>, cluster: &mut Cluster) {
+pub(crate) async fn catch_up(client: &Arc<Client>, cluster: &mut Cluster) {
     let latest = cluster.answers().map(|answer| answer.status.raft_index).max().unwrap_or(0);
     let deadline = Instant::now() + CATCH_UP;
     let mut behind = JoinSet::new();

@@ -9,11 +9,11 @@ use tonic::Status;
 
 use crate::flags::Flag;
 
-pub(super) const ACCEPT_SKIPPED: Flag = Flag::bool("accept-skipped", "succeed even if some keys are skipped");
+pub(crate) const ACCEPT_SKIPPED: Flag = Flag::bool("accept-skipped", "succeed even if some keys are skipped");
 /// The maximum number of consecutive retries of a write.
-pub(super) const RETRIES_MAX: u32 = 8;
+pub(crate) const RETRIES_MAX: u32 = 8;
 /// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.
-pub(super) const TXN_BYTES: usize = 1 << 20;
+pub(crate) const TXN_BYTES: usize = 1 << 20;
 /// The most transactions in flight.
 const ROUND_TXNS_MAX: usize = 32;
 
@@ -22,12 +22,12 @@ const ROUND_TXNS_MAX: usize = 32;
 ///
 /// Rounds grow with the number of consecutive `successes`, so that few transactions are wasted on a cluster that refuses
 /// them.
-pub(super) fn round_keys(txn_keys: usize, successes: usize) -> usize {
+pub(crate) fn round_keys(txn_keys: usize, successes: usize) -> usize {
     txn_keys.saturating_mul(successes.clamp(1, ROUND_TXNS_MAX))
 }
 
 /// Returns the comparison that `key` has this `mod_revision`, which is 0 for a missing key.
-pub(super) fn has_revision(key: &Bytes, mod_revision: i64) -> Compare {
+pub(crate) fn has_revision(key: &Bytes, mod_revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
@@ -38,7 +38,7 @@ pub(super) fn has_revision(key: &Bytes, mod_revision: i64) -> Compare {
 }
 
 /// Returns the comparison that `key` has this `mod_revision`, and the operation that gives it `state`.
-pub(super) fn guarded(key: &Bytes, mod_revision: i64, state: Option<&KeyValue>) -> (Compare, RequestOp) {
+pub(crate) fn guarded(key: &Bytes, mod_revision: i64, state: Option<&KeyValue>) -> (Compare, RequestOp) {
     let (compare, key) = (has_revision(key, mod_revision), key.clone());
     let request = match state {
         Some(kv) => {
@@ -50,13 +50,13 @@ pub(super) fn guarded(key: &Bytes, mod_revision: i64, state: Option<&KeyValue>) 
 }
 
 /// Whether the server or this client has refused a transaction because of its size.
-pub(super) fn is_too_large(status: &Status) -> bool {
+pub(crate) fn is_too_large(status: &Status) -> bool {
     ["too many operations", "request is too large", "message larger than max"]
         .iter()
         .any(|it| status.message().contains(it))
 }
 
 /// Whether the key has Kubernetes' default prefix, or the value has one of its binary formats.
-pub(super) fn is_kubernetes_object(key: &[u8], value: &[u8]) -> bool {
+pub(crate) fn is_kubernetes_object(key: &[u8], value: &[u8]) -> bool {
     key.starts_with(b"/registry/") || quorate_values::is_binary_object(value)
 }

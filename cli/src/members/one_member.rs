@@ -13,12 +13,12 @@ use tonic::Status;
 
 use crate::cause::tell_why_waiting;
 use crate::client::Client;
-use crate::commands::examine::several_clusters;
 use crate::doctor::own_errors;
+use crate::members::examine::several_clusters;
 use crate::{progress, web};
 
 /// How long a member may take to confirm that it is current.
-pub(super) const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the other members may take after the first member has been rated.
 const GRACE: Duration = Duration::from_secs(3);
 
@@ -57,7 +57,7 @@ impl Fitness {
 ///
 /// # Errors
 /// The endpoints belong to several clusters. A member that has lost its disk may have formed an empty one.
-pub(super) async fn choose(client: &Client) -> crate::failure::Result<Client> {
+pub(crate) async fn choose(client: &Client) -> crate::failure::Result<Client> {
     let rate = |one: Client| async move {
         let Ok(status) = one.status(StatusRequest {}).await else { return (Fitness::Refusing, None, one) };
         let fitness = Fitness::of(&status, current_header(&one, CONFIRMATION_TIMEOUT).await.is_ok());
@@ -85,7 +85,7 @@ pub(super) async fn choose(client: &Client) -> crate::failure::Result<Client> {
 
 /// Makes a linearizable read at the only endpoint of `client`. Afterwards, the member has applied every write that was
 /// acknowledged before the call.
-pub(super) async fn current_header(client: &Client, limit: Duration) -> Result<ResponseHeader, Status> {
+pub(crate) async fn current_header(client: &Client, limit: Duration) -> Result<ResponseHeader, Status> {
     let read = async {
         match client.range(RangeRequest { key: "health".into(), count_only: true, ..RangeRequest::default() }).await {
             // A learner serves snapshots, but makes linearizable reads only for its health check.
@@ -108,7 +108,7 @@ pub(super) async fn current_header(client: &Client, limit: Duration) -> Result<R
 }
 
 /// Whether the member that `client` uses can confirm with a quorum that it is current. This needs no permission.
-pub(super) async fn is_current(client: &Client) -> bool {
+pub(crate) async fn is_current(client: &Client) -> bool {
     let limit = client.config().command_timeout.map_or(CONFIRMATION_TIMEOUT, |it| it.min(CONFIRMATION_TIMEOUT));
     matches!(timeout(limit, client.member_list(MemberListRequest { linearizable: true })).await, Ok(Ok(_)))
 }

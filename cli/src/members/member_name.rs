@@ -4,9 +4,10 @@ use quorate_api::etcdserverpb::{Member, MemberListRequest};
 use tonic::Code;
 
 use crate::client::Client;
-use crate::commands::{Context, Tool};
 use crate::failure::{Failure, Result};
+use crate::line::Context;
 use crate::terminal::is_read_on;
+use crate::tool::Tool;
 use crate::{go, id};
 
 /// The number of digits of most IDs. Such an argument is not looked up.
@@ -14,7 +15,7 @@ const ID_DIGITS: usize = 16;
 
 /// Creates the client, and returns it with the ID of the member `text`. If `text` is neither a name nor a hexadecimal
 /// number, `invalid` makes the error from Go's message. etcdctl accepts only IDs.
-pub(super) async fn resolve(
+pub(crate) async fn resolve(
     context: &Context,
     text: &str,
     invalid: fn(go::NumberError) -> Failure,

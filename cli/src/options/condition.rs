@@ -11,16 +11,16 @@ use quorate_api::mvccpb::KeyValue;
 use tonic::{Code, Status};
 
 use crate::client::{Client, is_not_executed, is_response_oversized, may_pass};
-use crate::commands::Context;
-use crate::commands::guarded::has_revision;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::{Args, Flag};
+use crate::guarded::has_revision;
+use crate::line::Context;
 use crate::print::Format;
 use crate::terminal::{is_read_on, may_show_values};
 use crate::{go, session};
 
-pub(super) const IF_ABSENT: Flag = Flag::bool("if-absent", "write only if the key does not exist");
-pub(super) const IF_REVISION: Flag =
+pub(crate) const IF_ABSENT: Flag = Flag::bool("if-absent", "write only if the key does not exist");
+pub(crate) const IF_REVISION: Flag =
     Flag::uint("if-revision", "0", "change the key only if it was last modified at this revision (0 if it is absent)");
 
 /// A message shows this many bytes of a value.
@@ -28,11 +28,11 @@ const SHOWN_BYTES_MAX: usize = 200;
 
 /// Requires that a key was last modified at this revision. The revision of a missing key is 0.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Condition(pub(super) i64);
+pub(crate) struct Condition(pub(crate) i64);
 
 /// Why a conditional write has not succeeded.
 #[derive(Debug)]
-pub(super) enum Unwritten {
+pub(crate) enum Unwritten {
     /// The condition did not hold. The response has the key as the transaction found it.
     Conflict { key: Bytes, found: RangeResponse },
     /// The call has failed.
@@ -41,7 +41,7 @@ pub(super) enum Unwritten {
 
 impl Condition {
     /// Returns the condition in `args`, if they have one.
-    pub(super) fn of(args: &Args) -> Result<Option<Self>> {
+    pub(crate) fn of(args: &Args) -> Result<Option<Self>> {
         let if_absent = args.is_given(IF_ABSENT.name) && args.bool(IF_ABSENT.name);
         match (if_absent, args.is_given(IF_REVISION.name)) {
             (true, true) => Err(Failure::bad_args("--if-absent and --if-revision exclude each other")),
@@ -55,7 +55,7 @@ impl Condition {
     }
 
     /// Writes a key if the condition holds for it.
-    pub(super) async fn put(self, client: &Client, put: PutRequest) -> std::result::Result<PutResponse, Unwritten> {
+    pub(crate) async fn put(self, client: &Client, put: PutRequest) -> std::result::Result<PutResponse, Unwritten> {
         match self.write(client, put.key.clone(), Request::RequestPut(put)).await? {
             (header, Response::ResponsePut(response)) => Ok(PutResponse { header, ..response }),
             _ => Err(malformed()),
@@ -63,7 +63,7 @@ impl Condition {
     }
 
     /// Deletes a key if the condition holds for it.
-    pub(super) async fn delete(
+    pub(crate) async fn delete(
         self,
         client: &Client,
         delete: DeleteRangeRequest,
@@ -100,7 +100,7 @@ impl Condition {
 
 impl Unwritten {
     /// Whether the write may have been applied, or may still be.
-    pub(super) fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         match self {
             Self::Conflict { .. } => false,
             Self::Failed(status) if status.code() == Code::Internal || is_response_oversized(status) => true,
@@ -110,7 +110,7 @@ impl Unwritten {
 
     /// Returns the failure to exit with. After a conflict, the formats for programs also print the key as `get` does.
     /// The value appears only on a terminal, or with `--prev-kv`.
-    pub(super) fn report(self, context: &Context) -> Failure {
+    pub(crate) fn report(self, context: &Context) -> Failure {
         let is_unknown = self.is_unknown();
         match self {
             Self::Conflict { key, mut found } => {
@@ -146,7 +146,7 @@ fn describe(kv: Option<&KeyValue>, shows_value: bool) -> String {
 }
 
 /// Quotes `value` for a message, and shortens it if it is long.
-pub(super) fn quote_start(value: &[u8]) -> String {
+pub(crate) fn quote_start(value: &[u8]) -> String {
     match value.len() {
         length if length > SHOWN_BYTES_MAX => format!("{}... ({length} bytes)", go::quote(&value[..SHOWN_BYTES_MAX])),
         _ => go::quote(value),

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::commands::Program;
-use crate::commands::find::{Found, lookup};
 use crate::flags::{Args, Word};
 use crate::global::HELP_FLAG;
+use crate::line::Program;
+use crate::line::find::{Found, lookup};
 use crate::v2::{self, GROUPS, Misuse, Parsed};
 
 /// The API version that a command line uses.
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     fn route_of(line: &str) -> Route {
-        route(&Program::named("quoratectl"), &crate::words::split(line.as_bytes()).unwrap(), &BTreeMap::new())
+        route(&crate::commands::program("quoratectl"), &crate::words::split(line.as_bytes()).unwrap(), &BTreeMap::new())
     }
 
     /// Checks the route of each of the `lines`, which are separated by semicolons.
@@ -97,12 +97,13 @@ mod tests {
             put --help; --help put; get --prefix --help; __complete ls";
         check(lines, |route| matches!(route, Route::V3));
         let vars = [("ETCDCTL_WATCH_KEY".to_owned(), "k".to_owned())].into();
-        assert!(matches!(route(&Program::named("etcdctl"), &[b"watch".to_vec()], &vars), Route::V3));
+        assert!(matches!(route(&crate::commands::program("etcdctl"), &[b"watch".to_vec()], &vars), Route::V3));
     }
 
     #[test]
     fn the_example_of_every_v3_command_can_still_run_as_v3() {
-        for command in Program::named("quoratectl").commands().filter(|command| !["help", "ls"].contains(&command.name))
+        for command in
+            crate::commands::program("quoratectl").commands().filter(|command| !["help", "ls"].contains(&command.name))
         {
             check(command.example, |route| matches!(route, Route::V3 | Route::V2 { works_in_v3: true, .. }));
         }

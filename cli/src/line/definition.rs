@@ -2,15 +2,25 @@
 
 use futures_util::future::BoxFuture;
 
-use crate::commands::{Context, Tool};
 use crate::failure::Result;
 use crate::flags::{Args, Flag};
-use crate::print::Format::{self, Fields, Json, Protobuf, Simple, Table};
+use crate::line::{Context, Program};
+use crate::print::Format::{self, Fields, Json, Protobuf, Simple};
 use crate::prompt::Fallback;
+use crate::tool::Tool;
 
-pub(super) const ALL_FORMATS: &[Format] = &[Fields, Json, Protobuf, Simple, Table];
+pub(crate) const ALL_FORMATS: &[Format] = &[Fields, Json, Protobuf, Simple, Format::Table];
 
 type Handler = fn(&Context) -> BoxFuture<'_, Result<()>>;
+
+/// The commands of all three programs.
+#[derive(Debug)]
+pub(crate) struct Table {
+    pub(crate) commands: &'static [Command],
+    pub(crate) groups: &'static [Group],
+    /// The global flags under the name etcdutl.
+    pub(crate) etcdutl_flags: &'static [Flag],
+}
 
 /// The definition of a command.
 #[derive(Clone, Copy, Debug)]
@@ -26,32 +36,34 @@ pub struct Command {
     /// The flags under the name etcdctl, if that name lacks some of `flags`.
     etcdctl_flags: Option<&'static [Flag]>,
     /// Lines that follow the example in quoratectl's help.
-    pub(super) notes: &'static str,
+    pub(crate) notes: &'static str,
+    /// Returns lines that follow the example under every name, instead of the notes.
+    pub(crate) epilogue: Option<fn(&Program) -> String>,
     /// An example command line, without the program's name.
     pub example: &'static str,
     /// The programs that offer this command.
-    pub(super) tools: &'static [Tool],
-    pub(super) section: Section,
-    pub(super) handler: Handler,
+    pub(crate) tools: &'static [Tool],
+    pub(crate) section: Section,
+    pub(crate) handler: Handler,
     /// The kinds of the positional arguments, for completion.
-    pub(super) arguments: &'static [Argument],
+    pub(crate) arguments: &'static [Argument],
     /// The position from which arguments may be any bytes. All other arguments must be UTF-8.
-    pub(super) bytes_from: Option<usize>,
+    pub(crate) bytes_from: Option<usize>,
     /// The number of arguments beyond which quoratectl fails. It is set where the handler ignores further ones, as etcd's do.
-    pub(super) arguments_max: Option<usize>,
+    pub(crate) arguments_max: Option<usize>,
     /// The values that completion offers for `--write-out`.
-    pub(super) formats: &'static [Format],
+    pub(crate) formats: &'static [Format],
     /// Whether the command can lose data, access or availability. It then names its context on a terminal.
-    pub(super) is_destructive: bool,
+    pub(crate) is_destructive: bool,
     /// Whether the command refuses `--flag --other`, which pflag reads as one flag with the value `--other`.
-    pub(super) has_strict_values: bool,
+    pub(crate) has_strict_values: bool,
     /// Returns how to ask for a password, if these arguments make stdin or stdout carry a file.
-    pub(super) prompt: fn(&Args) -> Option<Fallback>,
+    pub(crate) prompt: fn(&Args) -> Option<Fallback>,
 }
 
 /// Defines a command of etcdctl and quoratectl that has no flags or arguments, and supports every format except `table`.
 /// The methods of [`Command`] override these defaults.
-pub(super) const fn command(section: Section, name: &'static str, handler: Handler) -> Command {
+pub(crate) const fn command(section: Section, name: &'static str, handler: Handler) -> Command {
     Command {
         name,
         usage: "",
@@ -59,6 +71,7 @@ pub(super) const fn command(section: Section, name: &'static str, handler: Handl
         flags: &[],
         etcdctl_flags: None,
         notes: "",
+        epilogue: None,
         example: name,
         tools: &[Tool::Etcdctl, Tool::Quoratectl],
         section,
@@ -74,7 +87,7 @@ pub(super) const fn command(section: Section, name: &'static str, handler: Handl
 }
 
 /// Returns the flags of both lists, which must have `N` flags together.
-pub(super) const fn joined<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N] {
+pub(crate) const fn joined<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N] {
     let mut flags = [first[0]; N];
     let (start, end) = flags.split_at_mut(first.len());
     start.copy_from_slice(first);
@@ -83,81 +96,85 @@ pub(super) const fn joined<const N: usize>(first: &[Flag], second: &[Flag]) -> [
 }
 
 impl Command {
-    pub(super) const fn about(self, about: &'static str) -> Self {
+    pub(crate) const fn about(self, about: &'static str) -> Self {
         Self { about, ..self }
     }
 
-    pub(super) const fn usage(self, usage: &'static str) -> Self {
+    pub(crate) const fn usage(self, usage: &'static str) -> Self {
         Self { usage, ..self }
     }
 
-    pub(super) const fn example(self, example: &'static str) -> Self {
+    pub(crate) const fn example(self, example: &'static str) -> Self {
         Self { example, ..self }
     }
 
-    pub(super) const fn flags(self, flags: &'static [Flag]) -> Self {
+    pub(crate) const fn flags(self, flags: &'static [Flag]) -> Self {
         Self { flags, ..self }
     }
 
-    pub(super) const fn etcdctl_flags(self, flags: &'static [Flag]) -> Self {
+    pub(crate) const fn etcdctl_flags(self, flags: &'static [Flag]) -> Self {
         Self { etcdctl_flags: Some(flags), ..self }
     }
 
-    pub(super) const fn notes(self, notes: &'static str) -> Self {
+    pub(crate) const fn notes(self, notes: &'static str) -> Self {
         Self { notes, ..self }
     }
 
-    pub(super) const fn completes(self, arguments: &'static [Argument]) -> Self {
+    pub(crate) const fn epilogue(self, epilogue: fn(&Program) -> String) -> Self {
+        Self { epilogue: Some(epilogue), ..self }
+    }
+
+    pub(crate) const fn completes(self, arguments: &'static [Argument]) -> Self {
         Self { arguments, ..self }
     }
 
-    pub(super) const fn formats(self, formats: &'static [Format]) -> Self {
+    pub(crate) const fn formats(self, formats: &'static [Format]) -> Self {
         Self { formats, ..self }
     }
 
-    pub(super) const fn destructive(self) -> Self {
+    pub(crate) const fn destructive(self) -> Self {
         Self { is_destructive: true, ..self }
     }
 
-    pub(super) const fn strict_values(self) -> Self {
+    pub(crate) const fn strict_values(self) -> Self {
         Self { has_strict_values: true, ..self }
     }
 
-    pub(super) const fn prompt(self, prompt: fn(&Args) -> Option<Fallback>) -> Self {
+    pub(crate) const fn prompt(self, prompt: fn(&Args) -> Option<Fallback>) -> Self {
         Self { prompt, ..self }
     }
 
-    pub(super) const fn of(self, tools: &'static [Tool]) -> Self {
+    pub(crate) const fn of(self, tools: &'static [Tool]) -> Self {
         Self { tools, ..self }
     }
 
-    pub(super) const fn bytes_from(self, position: usize) -> Self {
+    pub(crate) const fn bytes_from(self, position: usize) -> Self {
         Self { bytes_from: Some(position), ..self }
     }
 
-    pub(super) const fn at_most(self, arguments: usize) -> Self {
+    pub(crate) const fn at_most(self, arguments: usize) -> Self {
         Self { arguments_max: Some(arguments), ..self }
     }
 
     /// Returns the flags that the command accepts in `tool`.
-    pub(super) fn flags_in(&self, tool: Tool) -> &'static [Flag] {
+    pub(crate) fn flags_in(&self, tool: Tool) -> &'static [Flag] {
         self.etcdctl_flags.filter(|_| tool == Tool::Etcdctl).unwrap_or(self.flags)
     }
 
     /// Whether etcd's tools lack this command.
-    pub(super) fn is_own(&self) -> bool {
+    pub(crate) fn is_own(&self) -> bool {
         self.tools == [Tool::Quoratectl]
     }
 
     /// Returns `lease` for `lease grant`, and `get` for `get`.
-    pub(super) fn first_word(&self) -> &'static str {
+    pub(crate) fn first_word(&self) -> &'static str {
         self.name.split_once(' ').map_or(self.name, |(first, _)| first)
     }
 }
 
 /// The kind of a positional argument, which determines the candidates that completion offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Argument {
+pub(crate) enum Argument {
     Key,
     Lease,
     Member,
@@ -182,11 +199,11 @@ pub(super) enum Argument {
 
 /// The shared first word of several commands, such as `lease`.
 #[derive(Debug)]
-pub(super) struct Group {
-    pub(super) name: &'static str,
-    pub(super) about: &'static str,
+pub(crate) struct Group {
+    pub(crate) name: &'static str,
+    pub(crate) about: &'static str,
     /// The flags that all commands of the group accept. Like global flags, they have environment variables.
-    pub(super) flags: &'static [Flag],
+    pub(crate) flags: &'static [Flag],
 }
 
 /// A heading in the list of commands.

@@ -14,7 +14,7 @@ use crate::web;
 const REDIAL: Duration = Duration::from_millis(600);
 
 /// Fetches the reports of the Quorate members that respond.
-pub(super) async fn fetch_setups(config: &Config, examined: &Examined) -> Setups {
+pub(crate) async fn fetch_setups(config: &Config, examined: &Examined) -> Setups {
     let fetches = members(examined).filter_map(|(cluster, member)| {
         let answer = member.answer.as_ref().ok().filter(|answer| answer.quorate.is_some())?;
         Some(async move { ((cluster.id, member.id), fetch(config, cluster, &answer.endpoint).await) })
