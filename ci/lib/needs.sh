@@ -40,7 +40,6 @@ need() {
       quorate-sim) program SIM_BIN quorate-sim ;;
       quorate-sim-marks | quorate-sim-mutants) program SIM_BIN quorate-sim "${name##*-}" ;;
       last-release) released_server "$(ci/lib/releases.py last)" ;;
-      release-0.4.0) released_server fc3f1ddb ;;
       go-smoke) from_go jepsen/clients/go build -o "$target/clients/go-smoke" . ;;
       go-bugs | go-cache | go-load | go-lifecycle | go-service | go-reported) from_go jepsen/clients/go build -o "$target/clients/$name" "./${name#go-}" ;;
       go-libraries)

@@ -184,6 +184,6 @@ pub const RESTORED_LOG_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 /// See [`Operation::level`](crate::operation::Operation::level).
 pub const FEATURE_LEVEL: FeatureLevel = FeatureLevel(11);
 
-/// The feature level of release 0.4.0, which is the oldest release that a member may run. A cluster is below this level
+/// The level to which every cluster rises by itself. A cluster is below this level
 /// only until all members have reported their support, or while it follows etcd.
 pub const BASELINE: FeatureLevel = FeatureLevel(9);

@@ -563,7 +563,6 @@ impl Replica {
             PeerMessage::SpaceVerdict(verdict) => self.on_space_verdict(from, verdict),
             PeerMessage::Offer { offer, read } => self.on_offer(from, offer, read, out),
             PeerMessage::SnapshotSaving(bytes) => self.on_snapshot_saving(from, bytes),
-            PeerMessage::Turn { .. } => {}
             PeerMessage::Index(message) => self.on_index_message(from, message, out),
             PeerMessage::Poll(message) => self.on_poll_message(from, message, out),
             PeerMessage::Priority(message) => self.on_priority_message(from, message),

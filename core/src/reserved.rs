@@ -73,7 +73,7 @@ impl From<StateHash> for u64 {
     }
 }
 
-/// The sequence number of [`ChunkAck::StartOver`]. The oldest builds ignore it, because no chunk has this number.
+/// The sequence number of [`ChunkAck::StartOver`]. No chunk has this number.
 const START_OVER: u64 = u64::MAX;
 
 impl From<u64> for ChunkAck {

@@ -186,11 +186,3 @@ fn under_a_leader_of_an_earlier_release_a_member_continues_until_its_disk_is_ful
         assert_eq!(error(&mut cluster, short, put("k", "w")), refusal);
     }
 }
-
-#[test]
-fn a_request_for_the_turn_to_convert_tables_is_ignored() {
-    let mut cluster = elected(3);
-    let (leader, follower, _) = cluster.three();
-    cluster.step(leader, Input::Receive { from: follower, message: PeerMessage::Turn { is_grant: false, at: 7 } });
-    assert_eq!(error(&mut cluster, follower, put("k", "v")), None);
-}

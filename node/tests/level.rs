@@ -168,7 +168,7 @@ async fn a_peer_that_expects_the_keep_alives_of_an_unsupported_release_is_refuse
     let mut request = tonic::Request::new(tokio_stream::empty());
     request.metadata_mut().insert("quorate-duplex", "1".parse().unwrap());
     let refusal = PeerClient::connect(node.peer_url()).await.unwrap().exchange(request).await.unwrap_err();
-    assert!(refusal.message().contains("all members must run 0.4.0 or later"), "{refusal}");
+    assert!(refusal.message().contains("all members must run 0.5.0 or later"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -96,7 +96,7 @@ impl Raft {
         let is_uncounted =
             self.commit == LogIndex(0) || self.log.config().voters.get(&self.id()) == Some(&UNKNOWN_INCARNATION);
         self.leader_check.asked = None;
-        if name.is_from_older_build() || is_late || is_new || name == Name::of(self.incarnation()) {
+        if is_late || is_new || name == Name::of(self.incarnation()) {
             reach!(LeaderOfOwnCluster);
             self.leader_check.known = Some(message.incarnation);
         } else if is_unlisted && is_uncounted && !self.leader_check.may_be_removed {

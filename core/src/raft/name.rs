@@ -6,8 +6,6 @@ use crate::{Incarnation, Term};
 
 /// The lowest bits of an incarnation are dropped, because receivers ignore messages whose term is implausibly large.
 const DROPPED_BITS: u32 = 2;
-/// The oldest builds send their term, which is below this value. A random name is practically never below it.
-const NAMES_MIN: u64 = 1 << 32;
 
 /// The incarnation that one member's configuration lists for another member, as far as a reply reveals it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,12 +31,7 @@ impl Name {
 
     /// Returns whether the sender has reported an incarnation or a placeholder.
     pub(super) fn is_known(self) -> bool {
-        self.0 >= NAMES_MIN
-    }
-
-    /// Returns whether the sender's build reports no names.
-    pub(super) fn is_from_older_build(self) -> bool {
-        self != Self::UNKNOWN && !self.is_known()
+        self != Self::UNKNOWN
     }
 
     pub(super) fn is_placeholder(self) -> bool {

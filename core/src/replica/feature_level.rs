@@ -101,8 +101,7 @@ impl ClusterLevel {
 
     /// Returns whether this member may send offers, polls, priorities and [`super::PeerMessage::FollowersReadIndex`].
     ///
-    /// It must handle these messages at any level, because a member of 0.4.0 sends them at some lower levels, and any
-    /// member may have applied the raise first.
+    /// It must handle these messages at any level, because another member may have applied the raise first.
     pub(super) fn has_baseline(&self) -> bool {
         self.active >= BASELINE
     }

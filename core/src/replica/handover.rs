@@ -142,7 +142,6 @@ impl Replica {
         }
         self.handovers.next_report = self.now + period(election_timeout);
         match self.remote_leader() {
-            // A leader of release 0.4.0 only logs and drops the message, so it needs no newer feature level.
             Some(to) if self.level.has_baseline() => out.push(Output::Send { to, message: PeerMessage::CallsFail }),
             Some(_) => {}
             None => self.on_calls_fail(self.member),

@@ -5,8 +5,7 @@
 //! compares itself with the others in three stages: syncing, committing and applying. `lag.rs` has the measurement.
 //!
 //! Match indexes show what the followers have synced, and state hashes show what they have applied. A leader whose
-//! applier is late asks for their latest hashes. Earlier releases ignore that request, but send a hash every
-//! [`crate::store::HASH_INTERVAL`] entries.
+//! applier is late asks for their latest hashes.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

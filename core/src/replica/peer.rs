@@ -121,14 +121,6 @@ pub enum PeerMessage {
     },
     /// Tells a follower by how many bytes compression makes a snapshot smaller than its logical size.
     SnapshotSaving(u64),
-    /// A member of 0.4.0 requests or grants the turn to convert its tables. The receiver ignores this, so the sender of a
-    /// request continues to serve from data format 1.
-    Turn {
-        /// Whether this is a grant.
-        is_grant: bool,
-        /// The time of the request, on the clock of the requesting member.
-        at: u64,
-    },
     /// Asks for a snapshot or for the size of the leader's index, or reports that size.
     Index(super::space::IndexMessage),
     /// Confirms a follower's reads in one round trip.

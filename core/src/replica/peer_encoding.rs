@@ -87,7 +87,7 @@ layout! {
     Long(3) => SpaceVerdict(verdict),
     Long(4) => Offer { offer, read },
     Long(5) => SnapshotSaving(bytes),
-    Long(6) => Turn { is_grant, at },
+    // Long(6) is retired.
     Long(7) => Index(message),
     Long(8) => Poll(message),
     Long(9) => Priority(message),

@@ -194,7 +194,8 @@ impl Replica {
     pub(super) fn on_index_message(&mut self, from: NodeId, message: IndexMessage, out: &mut Vec<Output>) {
         match message {
             IndexMessage::Size(bytes) => self.on_index_size(from, bytes),
-            IndexMessage::TooLarge | IndexMessage::WantSize => self.send_index_size(from, out),
+            IndexMessage::TooLarge => {}
+            IndexMessage::WantSize => self.send_index_size(from, out),
             IndexMessage::WantSnapshot => self.on_want_snapshot(from, out),
         }
     }

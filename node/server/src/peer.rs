@@ -100,7 +100,7 @@ enum Refusal {
     Hello(#[from] HelloError),
     #[error("{REMOVED}")]
     Removed,
-    #[error("a member runs Quorate 0.2.0 or earlier, but all members must run 0.4.0 or later")]
+    #[error("a member runs Quorate 0.2.0 or earlier, but all members must run 0.5.0 or later")]
     Outdated,
 }
 

@@ -51,8 +51,6 @@ const GOLDEN: [(&str, &str); 35] = [
          boot_id: BootId(6) }, read: Some(5) }",
     ),
     ("80 05 07", "SnapshotSaving(7)"),
-    ("80 06 00 07", "Turn { is_grant: false, at: 7 }"),
-    ("80 06 01 07", "Turn { is_grant: true, at: 7 }"),
     ("80 07 00", "Index(TooLarge)"),
     ("80 07 01", "Index(WantSize)"),
     ("80 07 02", "Index(WantSnapshot)"),

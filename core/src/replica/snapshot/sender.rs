@@ -205,7 +205,7 @@ impl Replica {
         let bytes = bytes.min(self.config.snapshot_window_bytes);
         let Some(leading) = &mut self.leading else { return };
         if let Some(sender) = leading.senders.get_mut(&from).filter(|sender| sender.id == snapshot) {
-            sender.window.offer = Some(bytes);
+            sender.window.offer = bytes;
         }
     }
 

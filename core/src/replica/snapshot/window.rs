@@ -1,8 +1,7 @@
 //! The chunks that a leader has in flight to one follower.
 //!
 //! The *window* is the number of bytes that may be unacknowledged. It starts at one chunk, doubles with each round trip while
-//! acknowledgements are prompt, and never exceeds the follower's offer. A follower of an older build makes no offer, and drops
-//! a chunk that arrives early. It therefore gets one chunk at a time, which is as large as the window.
+//! acknowledgements are prompt, and never exceeds the follower's offer. Until that offer arrives, one chunk is in flight.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
@@ -27,8 +26,8 @@ pub(super) struct Window {
     /// The unacknowledged chunks in order. Those in flight come first.
     chunks: VecDeque<Pending>,
     bytes: u64,
-    /// The limit on the memory of the chunks in flight, if the follower has made an offer.
-    pub(super) offer: Option<u64>,
+    /// The limit on the memory of the chunks in flight, as the follower has offered it.
+    pub(super) offer: u64,
     /// The shortest time in which a chunk was acknowledged.
     round_trip: Duration,
 }
@@ -45,7 +44,7 @@ struct Pending {
 
 impl Window {
     pub(super) fn new() -> Self {
-        Self { chunks: VecDeque::new(), bytes: 0, offer: None, round_trip: CHUNK_TIMEOUT }
+        Self { chunks: VecDeque::new(), bytes: 0, offer: 0, round_trip: CHUNK_TIMEOUT }
     }
 
     /// Returns the sequence number of the oldest unacknowledged chunk.
@@ -60,14 +59,12 @@ impl Window {
     /// Returns whether another chunk may be sent.
     pub(super) fn has_room(&self) -> bool {
         let (count, bytes) = (self.in_flight().count() as u64, self.in_flight().sum::<u64>());
-        count == 0 || (count < WINDOW_CHUNKS && self.offer.is_some_and(|offer| bytes < self.bytes.min(offer)))
+        count == 0 || (count < WINDOW_CHUNKS && bytes < self.bytes.min(self.offer))
     }
 
     /// Returns the memory size at which a new chunk takes no further row.
     pub(super) fn chunk_bytes(&self) -> u64 {
-        self.offer
-            .map_or(self.bytes, |offer| self.bytes.min(offer) / CHUNKS_MIN)
-            .max(Knob::SnapshotChunkBytes.or(CHUNK_BYTES_MIN))
+        (self.bytes.min(self.offer) / CHUNKS_MIN).max(Knob::SnapshotChunkBytes.or(CHUNK_BYTES_MIN))
     }
 
     pub(super) fn push(&mut self, chunk: SnapshotChunk) {

@@ -12,7 +12,6 @@ use crate::replica::{PeerMessage, Replica};
 use crate::{Instant, NodeId};
 
 /// If the leader does not answer, the pause between reports is one part in this many of its silence, up to the limit below.
-/// Earlier releases log a warning for each report.
 const SILENCE_PART: u32 = 4;
 const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The pause after a snapshot that did not fit. It doubles up to this many times for snapshots that had seemed to fit.

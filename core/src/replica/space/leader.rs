@@ -122,10 +122,7 @@ impl Replica {
     }
 
     fn send_verdict(&self, to: NodeId, out: &mut Vec<Output>) {
-        // Below the baseline, a follower of 0.4.0 may store a snapshot uncompressed, and must not count on the saving.
-        if self.level.has_baseline() {
-            out.push(Output::Send { to, message: PeerMessage::SnapshotSaving(self.space.own.disk.saved_bytes) });
-        }
+        out.push(Output::Send { to, message: PeerMessage::SnapshotSaving(self.space.own.disk.saved_bytes) });
         out.push(Output::Send { to, message: PeerMessage::SpaceVerdict(self.verdict()) });
     }
 

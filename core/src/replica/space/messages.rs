@@ -1,4 +1,4 @@
-//! The messages about room. Release 0.2.0 has the same encodings.
+//! The messages about room.
 
 use bincode::{Decode, Encode};
 
@@ -13,12 +13,12 @@ pub enum SpaceReport {
     Aside,
 }
 
-/// The leader's view of the cluster's room. etcd and the releases up to 1f126044 send none.
+/// The leader's view of the cluster's room. etcd sends none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SpaceVerdict {
     /// Whether a shortage leaves no quorum of reachable voters with room.
     pub(super) lacks_room: bool,
-    /// Whether a short receiver must take entries. Only the releases up to 0.2.0 read this, because later ones always do.
+    /// A copy of `lacks_room` that nobody reads. It is part of the encoding.
     pub(super) is_needed: bool,
     /// The logical size of the leader's store.
     pub store_bytes: u64,
@@ -27,7 +27,7 @@ pub struct SpaceVerdict {
 /// A full follower's request, or the leader's answer to any of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum IndexMessage {
-    /// Only release 0.2.0 sends this instead of `WantSize`. It also lets a leader of that release raise NOSPACE.
+    /// Nobody sends this. It keeps the tags of the other variants.
     TooLarge,
     /// Asks for the size of the leader's index.
     WantSize,

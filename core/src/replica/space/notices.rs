@@ -16,8 +16,6 @@ use crate::request::Alarm;
 
 /// A notice is kept this long for an alarm that is not active. An alarm that a failed leader has proposed commits by then.
 const LIFETIME: Duration = Duration::from_secs(30);
-/// The pause between two repetitions doubles up to this limit, because release 0.3.0 logs a warning for each.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The notices that this member knows.
 #[derive(Clone, Debug, Default)]
@@ -27,8 +25,6 @@ pub(super) struct Notices {
     messages: Vec<PeerMessage>,
     /// The time at which this member repeats its notices.
     next_send: Instant,
-    /// The pause that ends at `next_send`.
-    pause: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,10 +39,6 @@ impl Notices {
     fn record(&mut self, now: Instant, alarm: Alarm, is_withdrawn: bool) {
         let is_withdrawn = is_withdrawn || self.by_alarm.get(&alarm).is_some_and(|notice| notice.is_withdrawn);
         self.by_alarm.insert(alarm, Notice { expiry: now + LIFETIME, is_withdrawn });
-    }
-
-    fn hurry(&mut self, now: Instant) {
-        (self.next_send, self.pause) = (now, Duration::ZERO);
     }
 }
 
@@ -64,7 +56,7 @@ impl Replica {
 
     /// Repeats the notices in the next step, because a peer that has just connected may have restarted.
     pub(in crate::replica) fn hurry_rebuild_notices(&mut self) {
-        self.space.notices.hurry(self.now);
+        self.space.notices.next_send = self.now;
     }
 
     /// Renews and sends this member's own notice and those of active alarms, and lets the others expire.
@@ -90,17 +82,13 @@ impl Replica {
     }
 
     fn send_rebuild_notices(&mut self, messages: Vec<PeerMessage>, out: &mut Vec<Output>) {
-        if messages != self.space.notices.messages {
-            self.space.notices.hurry(self.now);
-        }
-        if self.now < self.space.notices.next_send {
+        if messages == self.space.notices.messages && self.now < self.space.notices.next_send {
             return;
         }
         for to in self.peers() {
             out.extend(messages.iter().map(|message| Output::Send { to, message: message.clone() }));
         }
-        let pause = (2 * self.space.notices.pause).max(self.renewal_interval()).min(PAUSE_MAX);
-        let notices = &mut self.space.notices;
-        (notices.messages, notices.pause, notices.next_send) = (messages, pause, self.now + pause);
+        self.space.notices.messages = messages;
+        self.space.notices.next_send = self.now + self.renewal_interval();
     }
 }

@@ -142,13 +142,10 @@ fn outdate_snapshot(cluster: &mut Cluster) {
     }
 }
 
-/// The chunks per round trip double if the follower offers a window. An older build, which offers none, gets one at a time.
+/// The chunks per round trip double.
 pub(super) fn window(rng: &mut Rng) -> Outcome {
     let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
-    let (is_older_build, is_lossy) = (rng.chance(1, 4), rng.chance(1, 2));
-    if is_older_build {
-        cluster[THREE].loses = |it| matches!(it, Output::Send { message: PeerMessage::SnapshotWindow { .. }, .. });
-    }
+    let is_lossy = rng.chance(1, 2);
     // Each value fills a chunk.
     cluster.leave_behind(THREE, 20, 16 << 10);
     cluster[ONE].holds = ROWS;
@@ -166,8 +163,7 @@ pub(super) fn window(rng: &mut Rng) -> Outcome {
             }
         }
     }
-    let is_right = if is_older_build { rounds.iter().all(|it| *it <= 1) } else { is_lossy || rounds.len() <= 6 };
-    suspect_unless!(is_right, "the chunks per round trip are {rounds:?}");
+    suspect_unless!(is_lossy || rounds.len() <= 6, "the chunks per round trip are {rounds:?}");
     same!("the transfers", cluster[ONE].count(SENDER_ENDS), 1);
     same!("the restored state", cluster[THREE].store.hash(), cluster[ONE].store.hash());
     Ok(())
