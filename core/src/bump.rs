@@ -17,7 +17,7 @@ pub const MARGIN: u64 = 1_000_000_000;
 /// More changes to users and roles than a recovery loses.
 const AUTH_MARGIN: u64 = 1_000_000;
 /// No counter is raised beyond this number, so that later writes cannot overflow it.
-const COUNTER_MAX: u64 = 1 << 62;
+pub(crate) const COUNTER_MAX: u64 = 1 << 62;
 
 /// How far the revision and the v2 index rise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

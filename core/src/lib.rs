@@ -115,6 +115,7 @@
 //!     leader_priority: 0,
 //!     snapshot_window_bytes: 4 << 20,
 //!     elects_early: false,
+//!     awaits_restore: false,
 //! };
 //! let mut now = Instant(0);
 //! let rows = MemRows::default();

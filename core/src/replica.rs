@@ -21,6 +21,7 @@ use crate::operation::{Operation, OperationResult};
 use crate::raft::eviction::StoredLog;
 use crate::raft::{self, Raft, Role};
 use crate::request::{Alarm, Member};
+use crate::restore::Summary;
 use crate::store::io::Applied;
 use crate::store::{LeaseRecord, Members};
 use crate::{BootId, FeatureLevel, Instant, LogIndex, NodeId, RequestId, Revision};
@@ -139,6 +140,8 @@ pub struct Config {
     /// Whether a member that restarts asks for pre-votes early, because all others may have restarted too. (etcd:
     /// `--initial-election-tick-advance`)
     pub elects_early: bool,
+    /// Whether the cluster waits for a restore if its store is unused. (`--await-restore`)
+    pub awaits_restore: bool,
 }
 
 /// The state machine of one cluster member. See the [module documentation](self).
@@ -262,11 +265,18 @@ impl Replica {
         }
     }
 
-    /// Sets the parts of the applied state that [`Replica::new`] does not take: the revision, the active alarms and the
-    /// feature level.
+    /// Sets the parts of the applied state that [`Replica::new`] does not take: the revision, the active alarms, the
+    /// feature level and the state of restores.
     #[must_use]
-    pub fn with_state(mut self, revision: Revision, alarms: Vec<Alarm>, level: FeatureLevel) -> Self {
+    pub fn with_state(
+        mut self,
+        revision: Revision,
+        alarms: Vec<Alarm>,
+        level: FeatureLevel,
+        restores: Summary,
+    ) -> Self {
         self.revision = revision;
+        self.restores.applied(self.now, restores);
         self.level.applied(level);
         self.alarms_changed(alarms);
         self

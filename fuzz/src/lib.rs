@@ -173,6 +173,7 @@ fn a_member() -> Replica {
         leader_priority: 0,
         snapshot_window_bytes: 4 << 20,
         elects_early: false,
+        awaits_restore: false,
     };
     Replica::new(config, recovered, LogIndex(3), &[], std::sync::Arc::default(), Instant(0))
 }

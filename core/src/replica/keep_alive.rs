@@ -110,7 +110,7 @@ impl Replica {
         out: &mut Vec<Output>,
     ) {
         let is_diverged = self.is_diverged();
-        let is_paused = self.is_paused_for_restore();
+        let is_paused = self.restores().is_paused();
         let Some(leading) = &mut self.leading else {
             return self.decline(requester, LeaderRequest::KeepAlive(id), out);
         };
@@ -151,7 +151,7 @@ impl Replica {
         if matches!(requester, Requester::Client(client) if !self.waiting.contains(client)) {
             return;
         }
-        if self.is_paused_for_restore() {
+        if self.restores().is_paused() {
             self.release_lease(requester);
             return self.reply(requester, LeaderReply::Paused, out);
         }

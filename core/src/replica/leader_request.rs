@@ -133,7 +133,7 @@ impl Replica {
         }
         let reply = match request {
             LeaderRequest::KeepAlive(id) => return self.keep_alive_confirmed(requester, id, read_index, out),
-            LeaderRequest::TimeToLive(_) if self.is_paused_for_restore() => Some(LeaderReply::Paused),
+            LeaderRequest::TimeToLive(_) if self.restores().is_paused() => Some(LeaderReply::Paused),
             LeaderRequest::TimeToLive(id) => self.time_to_live(id),
             LeaderRequest::Members => self.leads().then(|| LeaderReply::Members(self.report_members())),
         };

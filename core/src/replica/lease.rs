@@ -82,7 +82,7 @@ impl Replica {
     /// Starts the leader's timers after it has applied an entry of `term`. They stand still while a restore pauses the
     /// cluster, because no client can renew its lease then.
     pub(super) fn follow_lease_timers(&mut self, term: Term) {
-        if self.is_paused_for_restore() {
+        if self.restores().is_paused() {
             self.leases.expiry.suspend();
             self.retry_revoking_keep_alives();
         } else if self.leads() && term == self.status.term && !self.is_about_to_bump() {

@@ -18,8 +18,6 @@ const IDLE_TIMEOUTS: u32 = 60;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Restores {
     summary: Summary,
-    /// See [`Replica::awaiting_restore`].
-    is_flagged: bool,
     /// When this member first saw the stage.
     began: Instant,
     /// When this member applied the client's latest command.
@@ -43,28 +41,10 @@ impl Restores {
 }
 
 impl Replica {
-    /// Sets the part of the applied state that concerns restores.
-    #[must_use]
-    pub fn with_restores(mut self, summary: Summary) -> Self {
-        self.restores.applied(self.now, summary);
-        self
-    }
-
-    /// Makes the cluster wait for a restore, if its store is unused. (`--await-restore`)
-    #[must_use]
-    pub fn awaiting_restore(mut self) -> Self {
-        self.restores.is_flagged = true;
-        self
-    }
-
     /// Returns the applied state of the restores.
     #[must_use]
     pub fn restores(&self) -> &State {
         self.restores.summary.state()
-    }
-
-    pub(super) fn is_paused_for_restore(&self) -> bool {
-        self.restores().is_paused()
     }
 
     /// Returns whether the cluster should wait for a restore, but the applied state does not say so yet. The member must not
@@ -73,7 +53,7 @@ impl Replica {
     pub fn is_about_to_await_restore(&self) -> bool {
         // Only a cluster of an earlier release stays at such a level, and it cannot wait.
         let is_too_old = (BASELINE..LEVEL).contains(&self.level.active());
-        self.restores.is_flagged && self.restores.summary.is_unused && !self.restores().is_awaited() && !is_too_old
+        self.config.awaits_restore && self.restores.summary.is_unused && !self.restores().is_awaited() && !is_too_old
     }
 
     pub(super) fn restore_deadline(&self) -> Instant {
@@ -130,7 +110,7 @@ impl Replica {
         let after = |since: Instant, span| since.max(self.leader_since) + span;
         let timeouts = |count| self.config.raft.election_timeout.saturating_mul(count);
         Some(if stage.is_approved {
-            let idle = if self.is_paused_for_restore() { PAUSE_TIMEOUT } else { timeouts(IDLE_TIMEOUTS) };
+            let idle = if self.restores().is_paused() { PAUSE_TIMEOUT } else { timeouts(IDLE_TIMEOUTS) };
             (Command::End { id, reason: Failure::Expired }, after(self.restores.touched, idle))
         } else if self.raft.recently_active_members().is_subset(&stage.accepted) {
             (Command::Approve { id }, self.now)

@@ -400,6 +400,7 @@ fn recover<S: Storage>(
         view.revision(),
         view.alarms().collect(),
         view.feature_level(),
+        view.restore_summary(),
     );
     let to_clock = Bump::ToClock(options.bump.clock);
     let replica = match options.bump.provisional {
@@ -415,7 +416,6 @@ fn recover<S: Storage>(
         ages.samples.retain(|(revision, _)| *revision <= view.revision());
     }
     let replica = replica.with_ages(ages);
-    let replica = replica.with_restores(view.restore_summary());
     let replica = if is_state_lost { replica.without_state() } else { replica };
     let replica = if options.begins_with_majority { replica.beginning_with_majority() } else { replica };
     removed_peers.extend(replica.removed_peers());

@@ -39,6 +39,7 @@ fn replica(recovery_state: RecoveryState) -> Replica {
         leader_priority: 0,
         snapshot_window_bytes: 4 << 20,
         elects_early: false,
+        awaits_restore: false,
     };
     let voters = (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect();
     let log = Recovered {

@@ -206,8 +206,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let resources = Resources::with_limits(sizes.budget);
     let disks = disk_space::Disks::new(config, started.wal.disk_mut().wait_when_full());
     let Started { wal, applier, replica, .. } = started;
-    let awaits_restore = config.awaits_restore || data_dir.awaits_restore();
-    let replica = if awaits_restore { replica.awaiting_restore() } else { replica };
+    let awaits_restore = replica.config().awaits_restore;
     let v2_watches = applier.v2_watches();
     let memory = MemoryUse::new(sizes.memory);
     let mut applier = applier.limiting_watches(resources.backlogs.clone());

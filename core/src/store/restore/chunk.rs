@@ -18,8 +18,8 @@ use crate::store::quota::cost;
 use crate::store::rows::{self, Bank, Put, Record};
 use crate::{Blob, LeaseId, Revision};
 
-/// No revision of a restore exceeds this one, so that later writes cannot overflow it.
-pub(super) const REVISION_MAX: Revision = Revision(1 << 62);
+/// No revision of a restore exceeds this one.
+pub(super) const REVISION_MAX: Revision = Revision(crate::bump::COUNTER_MAX.cast_signed());
 
 /// The row with the parts of a chunk that only the commit uses.
 #[derive(Debug, Encode, Decode)]

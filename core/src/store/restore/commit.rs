@@ -9,6 +9,7 @@ use core::ops::ControlFlow;
 
 use super::chunk::{ItemsRow, REVISION_MAX};
 use crate::auth::{AuthRevision, SessionChange};
+use crate::bump::COUNTER_MAX;
 use crate::format::codec;
 use crate::quota::Rules;
 use crate::request::{AlarmKind, Lease};
@@ -61,7 +62,7 @@ impl Contents {
                 self.auth.users.insert(name, User { password, no_password, roles });
             }
             Item::Role(name, permissions) => _ = self.auth.roles.insert(name, permissions),
-            Item::Auth { revision, .. } if revision.0 > REVISION_MAX.0.cast_unsigned() => {
+            Item::Auth { revision, .. } if revision.0 > COUNTER_MAX => {
                 return Err(format!("its users have revision {}", revision.0));
             }
             Item::Auth { is_enabled, revision } => (self.auth.enabled, self.auth.revision) = (is_enabled, revision),
@@ -93,7 +94,7 @@ impl Builder<'_> {
         }
         let Contents { leases, mut auth, quotas, v2, row_keys, .. } = Contents::read(self.rows, bank)?;
         let v2 = v2.finish().map_err(|damage| damage.to_string())?;
-        if v2.index().max(v2.ticks()) > REVISION_MAX.0.cast_unsigned() {
+        if v2.index().max(v2.ticks()) > COUNTER_MAX {
             return Err("its v2 index is too high".into());
         }
         let view = &self.store.view;

@@ -51,6 +51,7 @@ fn empty_replica() -> Replica {
         leader_priority: 0,
         snapshot_window_bytes: 4 << 20,
         elects_early: false,
+        awaits_restore: false,
     };
     let (cluster, member, recovery_state) = (ClusterId(1), NodeId(OWN), RecoveryState::Normal);
     let voters = [OWN, LEADER, CANDIDATE].map(|id| (NodeId(id), incarnation(cluster, NodeId(id)))).into();

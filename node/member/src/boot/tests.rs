@@ -410,6 +410,7 @@ mod prepared {
                 leader_priority: 0,
                 snapshot_window_bytes: 4 << 20,
                 elects_early: false,
+                awaits_restore: false,
                 publish: Some(member(1)),
             },
             now: quorate_core::Instant(0),

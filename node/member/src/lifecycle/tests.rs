@@ -61,6 +61,7 @@ impl Alone {
             leader_priority: 0,
             snapshot_window_bytes: 4 << 20,
             elects_early: false,
+            awaits_restore: false,
             publish: Some(Member { client_urls: vec!["http://m:2379".into()], ..own }),
         };
         let (incarnation, recovery_state) = (Incarnation(1), RecoveryState::Normal);

@@ -311,7 +311,7 @@ fn options(
 ) -> io::Result<StartOptions> {
     Ok(StartOptions {
         applier: applier_config(config, sizes, boot.member, random()?),
-        replica: replica_config(config, sizes, random()?, random()?),
+        replica: replica_config(config, data_dir, sizes, random()?, random()?),
         boot,
         is_excluded,
         begins_with_majority: config.begins_with_majority,
@@ -348,7 +348,13 @@ fn applier_config(config: &MemberConfig, sizes: &Sizes, member: NodeId, seed: u6
     }
 }
 
-fn replica_config(config: &MemberConfig, sizes: &Sizes, seed: u64, boot_id: u64) -> replica::Config {
+fn replica_config(
+    config: &MemberConfig,
+    data_dir: &DataDir,
+    sizes: &Sizes,
+    seed: u64,
+    boot_id: u64,
+) -> replica::Config {
     replica::Config {
         raft: raft::Config {
             heartbeat: config.heartbeat,
@@ -380,5 +386,6 @@ fn replica_config(config: &MemberConfig, sizes: &Sizes, seed: u64, boot_id: u64)
         leader_priority: config.leader_priority,
         snapshot_window_bytes: sizes.snapshot_window_bytes,
         elects_early: true,
+        awaits_restore: config.awaits_restore || config.has_found_history || data_dir.awaits_restore(),
     }
 }

@@ -40,6 +40,7 @@ pub(crate) fn config(member: u64) -> Config {
         leader_priority: 0,
         snapshot_window_bytes: 4 << 20,
         elects_early: false,
+        awaits_restore: false,
     }
 }
 

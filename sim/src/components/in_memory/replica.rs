@@ -79,7 +79,7 @@ fn boot(config: &Config, log: &Recovered, log_memory_bytes: u64, store: &Store, 
     let (applied, view) = (store.applied().0.max(log.start_index), store.view());
     let log = StoredLog { prefix: EvictedPrefix::new(log, log_memory_bytes), recovered: log.clone() };
     let replica = Replica::new(config.clone(), log, applied, &store.leases(), store.members(), now);
-    replica.with_state(view.revision(), view.alarms().collect(), view.feature_level())
+    replica.with_state(view.revision(), view.alarms().collect(), view.feature_level(), view.restore_summary())
 }
 
 impl Process {

@@ -117,7 +117,7 @@ pub(super) fn start(rng: &mut Rng) -> Outcome {
     // The records have one more member than the log's configuration.
     let records = Arc::new(Members::new((1..=LEARNER.0).map(record), []));
     let replica = Replica::new(config(SECOND, rng), log.clone(), LogIndex(0), &[], records, Instant(0));
-    let replica = replica.with_state(Revision(1), Vec::new(), level);
+    let replica = replica.with_state(Revision(1), Vec::new(), level, Default::default());
     let mut replica = if is_lost { replica.without_state() } else { replica };
     replica.start_following(hash, derive);
     let follows = evidence.is_none_or(|it| it == Evidence::NativeProposal && !is_lost);

@@ -184,7 +184,7 @@ impl Process {
                 session_ttl: policies.session_ttl,
                 sessions_since: LogIndex(0),
             },
-            replica: replica_config(start, &sizes, leader_priority, rng),
+            replica: replica_config(start, &sizes, leader_priority, awaits_restore, rng),
             now,
         };
         let boot_id = options.replica.boot_id;
@@ -197,9 +197,6 @@ impl Process {
         };
         let Started { wal, mut applier, mut replica, result, removed_peers } =
             boot::start(&mut storage, options, observe_start)?;
-        if awaits_restore {
-            replica = replica.awaiting_restore();
-        }
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
         let settings = Settings {
@@ -265,7 +262,13 @@ impl Process {
     }
 }
 
-fn replica_config(start: &Start<'_>, sizes: &Sizes, leader_priority: u64, rng: &mut Rng) -> replica::Config {
+fn replica_config(
+    start: &Start<'_>,
+    sizes: &Sizes,
+    leader_priority: u64,
+    awaits_restore: bool,
+    rng: &mut Rng,
+) -> replica::Config {
     let Start { machine, member, knobs, policies, .. } = *start;
     let published = lifecycle::draw_own_record(machine, record(machine, member), rng);
     replica::Config {
@@ -292,6 +295,7 @@ fn replica_config(start: &Start<'_>, sizes: &Sizes, leader_priority: u64, rng: &
         leader_priority,
         snapshot_window_bytes: sizes.snapshot_window_bytes,
         elects_early: true,
+        awaits_restore,
     }
 }
 
