@@ -67,7 +67,7 @@ const OTHER_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_EN
 ///
 /// # Errors
 /// Both a flag and its variable are set.
-pub fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<String, String>) -> Result<()> {
+pub(crate) fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<String, String>) -> Result<()> {
     for (variable, value) in vars.iter().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
         let flag = GLOBAL_FLAGS.iter().chain(of_group).find(|flag| variable_of(flag) == *variable);
         let Some(flag) = flag else {

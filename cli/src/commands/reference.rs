@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::flags::{Flag, help_lines};
 use crate::line::definition::Section;
 use crate::line::find::Found;
-use crate::line::{Command, Program, help};
+use crate::line::{Command, help};
 
 const PAGE: &str = "../docs/reference/quoratectl-commands.md";
 const REGENERATE: &str = "UPDATE=1 cargo test --workspace --lib reference";

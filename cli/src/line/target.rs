@@ -150,8 +150,6 @@ impl Target {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     #[test]
     fn no_command_has_a_flag_that_hides_the_context() {
         for command in crate::commands::program("quoratectl").commands() {

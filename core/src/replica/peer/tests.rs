@@ -9,7 +9,7 @@ use super::PeerMessage;
 use crate::format::codec;
 
 /// Messages in hexadecimal, without the version byte, and their debug output.
-const GOLDEN: [(&str, &str); 35] = [
+const GOLDEN: [(&str, &str); 33] = [
     (
         "00 02 03 01 00",
         "Raft(Message { term: Term(2), incarnation: Incarnation(3), is_normal: true, body: BootstrapQuery })",
