@@ -175,6 +175,22 @@ pub struct Recovered {
     pub generation: Generation,
 }
 
+impl Recovered {
+    /// Returns the empty log of a new incarnation.
+    #[must_use]
+    pub fn new(identity: Identity, config: Configuration) -> Self {
+        Self {
+            generation: Generation::first(identity.incarnation),
+            identity,
+            hard_state: HardState::default(),
+            start_index: LogIndex(0),
+            start_term: Term(0),
+            config,
+            entries: Vec::new(),
+        }
+    }
+}
+
 /// The index and term at which the log starts in a cluster that was restored from a snapshot file. The file's contents
 /// count as the first entry.
 pub const RESTORED_LOG_START: (LogIndex, Term) = (LogIndex(1), Term(1));

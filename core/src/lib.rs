@@ -29,10 +29,9 @@
 //!
 //! ```
 //! use std::collections::{BTreeMap, VecDeque};
-//! use std::time::Duration;
 //!
 //! use quorate_core::command::{Command, Outcome};
-//! use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Record, Recovered, RecoveryState};
+//! use quorate_core::entry::{Configuration, Identity, Record, Recovered, RecoveryState};
 //! use quorate_core::error::Error;
 //! use quorate_core::operation::OperationResult;
 //! use quorate_core::raft::{self, Role};
@@ -41,7 +40,7 @@
 //! use quorate_core::request::{KeyRange, PutRequest, PutResult, RangeRequest};
 //! use quorate_core::rows::MemRows;
 //! use quorate_core::store::Store;
-//! use quorate_core::{BootId, ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, RequestId, Revision, Term};
+//! use quorate_core::{BootId, ClusterId, Incarnation, Instant, NodeId, RequestId, Revision, Term};
 //!
 //! struct Driver {
 //!     replica: Replica,
@@ -82,41 +81,10 @@
 //!
 //! // Start with an empty log whose configuration has this member as its only voter.
 //! let (member, incarnation) = (NodeId(1), Incarnation(1));
-//! let log = Recovered {
-//!     identity: Identity { cluster: ClusterId(1), member, incarnation, recovery_state: RecoveryState::Normal },
-//!     hard_state: HardState::default(),
-//!     start_index: LogIndex(0),
-//!     start_term: Term(0),
-//!     config: Configuration { voters: [(member, incarnation)].into(), ..Configuration::default() },
-//!     entries: Vec::new(),
-//!     generation: Generation::first(incarnation),
-//! };
-//! let config = Config {
-//!     raft: raft::Config {
-//!         heartbeat: Duration::from_millis(100),
-//!         election_timeout: Duration::from_secs(1),
-//!         seed: 42,
-//!         append_bytes_max: 1 << 20,
-//!         inflight_messages_max: 64,
-//!         inflight_bytes_max: 1 << 20,
-//!         catchup_entries: 1000,
-//!         catchup_bytes: 1 << 20,
-//!         feature_level_max: FEATURE_LEVEL,
-//!     },
-//!     boot_id: BootId(7), // A real driver picks a random boot ID at every start.
-//!     request_timeout: Duration::from_secs(7),
-//!     read_retry: Duration::from_millis(500),
-//!     apply_lag_max: 5000,
-//!     held_max: 10_000,
-//!     lease_checkpoint: Duration::from_secs(300),
-//!     auto_compaction: None,
-//!     publish: None,
-//!     initial_members: Vec::new(),
-//!     leader_priority: 0,
-//!     snapshot_window_bytes: 4 << 20,
-//!     elects_early: false,
-//!     awaits_restore: false,
-//! };
+//! let identity = Identity { cluster: ClusterId(1), member, incarnation, recovery_state: RecoveryState::Normal };
+//! let log = Recovered::new(identity, Configuration { voters: [(member, incarnation)].into(), ..Configuration::default() });
+//! // A real driver picks a random seed and boot ID at every start.
+//! let config = Config::new(raft::Config::new(42), BootId(7));
 //! let mut now = Instant(0);
 //! let rows = MemRows::default();
 //! let store = Store::load(member, &rows)?;

@@ -69,19 +69,20 @@ pub struct Config {
     pub feature_level_max: FeatureLevel,
 }
 
-#[cfg(test)]
 impl Config {
-    fn for_tests() -> Self {
+    /// Returns settings with etcd's default timeouts, for a small cluster.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
-            seed: 1,
+            seed,
             append_bytes_max: 1 << 20,
             inflight_messages_max: 64,
             inflight_bytes_max: 1 << 20,
             catchup_entries: 1000,
             catchup_bytes: 1 << 20,
-            feature_level_max: FeatureLevel(1),
+            feature_level_max: crate::entry::FEATURE_LEVEL,
         }
     }
 }

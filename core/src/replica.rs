@@ -144,6 +144,29 @@ pub struct Config {
     pub awaits_restore: bool,
 }
 
+impl Config {
+    /// Returns settings with etcd's default timeouts and limits. The member neither compacts nor publishes its record.
+    #[must_use]
+    pub fn new(raft: raft::Config, boot_id: BootId) -> Self {
+        Self {
+            raft,
+            boot_id,
+            request_timeout: Duration::from_secs(7),
+            read_retry: Duration::from_millis(500),
+            apply_lag_max: 5000,
+            held_max: 10_000,
+            lease_checkpoint: Duration::from_secs(300),
+            auto_compaction: None,
+            publish: None,
+            initial_members: Vec::new(),
+            leader_priority: 0,
+            snapshot_window_bytes: 4 << 20,
+            elects_early: false,
+            awaits_restore: false,
+        }
+    }
+}
+
 /// The state machine of one cluster member. See the [module documentation](self).
 #[derive(Clone, Debug)]
 pub struct Replica {

@@ -6,9 +6,7 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::entry::{
-    Configuration, Entry, FEATURE_LEVEL, HardState, Identity, Payload, Record, Recovered, RecoveryState,
-};
+use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, Recovered, RecoveryState};
 use quorate_core::format::codec;
 use quorate_core::format::wal::{Checkpoint, Damage, LogContents, Recovery, SalvagedLog, Segment};
 use quorate_core::operation::Proposal;
@@ -149,31 +147,14 @@ fn a_member() -> Replica {
         entries,
         generation: Generation(0),
     };
-    let config = replica::Config {
-        raft: raft::Config {
-            heartbeat: Duration::from_millis(100),
-            election_timeout: Duration::from_secs(1),
-            seed: 0,
-            append_bytes_max: 1000,
-            inflight_messages_max: 4,
-            inflight_bytes_max: 10_000,
-            catchup_entries: 2,
-            catchup_bytes: 10_000,
-            feature_level_max: FEATURE_LEVEL,
-        },
-        boot_id: BootId(9),
-        request_timeout: Duration::from_secs(7),
-        read_retry: Duration::from_millis(500),
-        apply_lag_max: 100,
-        held_max: 10,
-        lease_checkpoint: Duration::from_secs(300),
-        auto_compaction: None,
-        publish: None,
-        initial_members: Vec::new(),
-        leader_priority: 0,
-        snapshot_window_bytes: 4 << 20,
-        elects_early: false,
-        awaits_restore: false,
+    let raft = raft::Config {
+        append_bytes_max: 1000,
+        inflight_messages_max: 4,
+        inflight_bytes_max: 10_000,
+        catchup_entries: 2,
+        catchup_bytes: 10_000,
+        ..raft::Config::new(0)
     };
+    let config = replica::Config { apply_lag_max: 100, held_max: 10, ..replica::Config::new(raft, BootId(9)) };
     Replica::new(config, recovered, LogIndex(3), &[], std::sync::Arc::default(), Instant(0))
 }

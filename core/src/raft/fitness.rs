@@ -181,7 +181,7 @@ mod tests {
             entries: (1..=count).map(|it| Entry { term, index: LogIndex(it), payload: payload.clone() }).collect(),
             generation: Generation::first(incarnation),
         };
-        let config = Config::for_tests();
+        let config = Config::new(1);
         let log = StoredLog { prefix: EvictedPrefix::new(&log, 1_000), recovered: log };
         let mut raft = Raft::new(config, log, LogIndex(0), Instant(0));
         raft.step(Instant(0), Input::Wake, &mut Vec::new());

@@ -472,7 +472,7 @@ mod tests {
 
     #[test]
     fn a_growing_delay_is_an_overload_but_a_long_distance_is_not() {
-        let config = Config::for_tests();
+        let config = Config::new(1);
         for (delays_ms, expected) in [([100, 400], true), ([400, 400], false), ([400, 700], true)] {
             let (mut progress, mut now) = (Progress::new(Incarnation(1), LogIndex(6), Instant(0)), Instant(0));
             progress.append_accepted(LogIndex(5), START, LAST);
@@ -492,7 +492,7 @@ mod tests {
         let mut progress = Progress::new(Incarnation(1), LogIndex(6), Instant(0));
         progress.append_accepted(LogIndex(5), START, LAST);
         progress.append_sent(LogIndex(7), 100);
-        progress.round_started(1, Instant(0), &Config::for_tests());
+        progress.round_started(1, Instant(0), &Config::new(1));
         progress.append_sent(LogIndex(8), 100);
         progress.resend_lost_appends(1, LogIndex(5));
         assert_eq!(progress.next, LogIndex(6));

@@ -15,42 +15,10 @@ use quorate_member::quorum_info::QuorumInfo;
 
 /// Returns member 1 of three voters, with an empty log.
 fn replica(recovery_state: RecoveryState) -> Replica {
-    let config = Config {
-        raft: raft::Config {
-            heartbeat: Duration::from_millis(100),
-            election_timeout: Duration::from_secs(1),
-            seed: 1,
-            append_bytes_max: 1 << 20,
-            inflight_messages_max: 64,
-            inflight_bytes_max: 1 << 20,
-            catchup_entries: 1000,
-            catchup_bytes: 1 << 20,
-            feature_level_max: FEATURE_LEVEL,
-        },
-        boot_id: BootId(1000),
-        request_timeout: Duration::from_secs(7),
-        read_retry: Duration::from_millis(500),
-        apply_lag_max: 5000,
-        held_max: 10_000,
-        lease_checkpoint: Duration::from_secs(300),
-        auto_compaction: None,
-        publish: None,
-        initial_members: vec![],
-        leader_priority: 0,
-        snapshot_window_bytes: 4 << 20,
-        elects_early: false,
-        awaits_restore: false,
-    };
+    let config = Config::new(raft::Config::new(1), BootId(1000));
     let voters = (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect();
-    let log = Recovered {
-        identity: Identity { cluster: ClusterId(1), member: NodeId(1), incarnation: Incarnation(1), recovery_state },
-        hard_state: HardState::default(),
-        start_index: LogIndex(0),
-        start_term: Term(0),
-        config: Configuration { voters, ..Configuration::default() },
-        entries: Vec::new(),
-        generation: Generation(0),
-    };
+    let identity = Identity { cluster: ClusterId(1), member: NodeId(1), incarnation: Incarnation(1), recovery_state };
+    let log = Recovered::new(identity, Configuration { voters, ..Configuration::default() });
     Replica::new(config, log, LogIndex(0), &[], Arc::default(), Instant(0))
 }
 

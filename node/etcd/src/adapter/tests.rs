@@ -27,43 +27,11 @@ struct Member {
 }
 
 fn empty_replica() -> Replica {
-    let config = replica::Config {
-        raft: raft::Config {
-            heartbeat: ELECTION_TIMEOUT / 10,
-            election_timeout: ELECTION_TIMEOUT,
-            seed: 1,
-            append_bytes_max: 1 << 20,
-            inflight_messages_max: 64,
-            inflight_bytes_max: 1 << 20,
-            catchup_entries: 1000,
-            catchup_bytes: 1 << 20,
-            feature_level_max: FEATURE_LEVEL,
-        },
-        boot_id: BootId(1000),
-        request_timeout: 7 * ELECTION_TIMEOUT,
-        read_retry: ELECTION_TIMEOUT / 2,
-        apply_lag_max: 5000,
-        held_max: 10_000,
-        lease_checkpoint: 300 * ELECTION_TIMEOUT,
-        auto_compaction: None,
-        publish: None,
-        initial_members: Vec::new(),
-        leader_priority: 0,
-        snapshot_window_bytes: 4 << 20,
-        elects_early: false,
-        awaits_restore: false,
-    };
+    let config = replica::Config::new(raft::Config::new(1), BootId(1000));
     let (cluster, member, recovery_state) = (ClusterId(1), NodeId(OWN), RecoveryState::Normal);
     let voters = [OWN, LEADER, CANDIDATE].map(|id| (NodeId(id), incarnation(cluster, NodeId(id)))).into();
-    let log = Recovered {
-        identity: Identity { cluster, member, incarnation: incarnation(cluster, member), recovery_state },
-        hard_state: HardState::default(),
-        start_index: LogIndex(0),
-        start_term: Term(0),
-        config: Configuration { voters, ..Configuration::default() },
-        entries: Vec::new(),
-        generation: Generation(0),
-    };
+    let identity = Identity { cluster, member, incarnation: incarnation(cluster, member), recovery_state };
+    let log = Recovered::new(identity, Configuration { voters, ..Configuration::default() });
     Replica::new(config, log, LogIndex(0), &[], Arc::default(), Instant(0))
 }
 

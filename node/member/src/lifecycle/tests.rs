@@ -39,41 +39,15 @@ impl Alone {
     fn start(creates_record: bool) -> Self {
         let own = Member { id: ID, name: "m".into(), peer_urls: vec![], client_urls: vec![], is_learner: false };
         let config = replica::Config {
-            raft: raft::Config {
-                heartbeat: SECOND / 10,
-                election_timeout: SECOND,
-                seed: 1,
-                append_bytes_max: 1 << 20,
-                inflight_messages_max: 8,
-                inflight_bytes_max: 1 << 20,
-                catchup_entries: 100,
-                catchup_bytes: 1 << 20,
-                feature_level_max: FEATURE_LEVEL,
-            },
-            boot_id: BootId(2),
             request_timeout: REQUEST_TIMEOUT,
-            read_retry: SECOND / 2,
-            apply_lag_max: 100,
-            held_max: 100,
-            lease_checkpoint: 300 * SECOND,
-            auto_compaction: None,
             initial_members: if creates_record { vec![own.clone()] } else { vec![] },
-            leader_priority: 0,
-            snapshot_window_bytes: 4 << 20,
-            elects_early: false,
-            awaits_restore: false,
             publish: Some(Member { client_urls: vec!["http://m:2379".into()], ..own }),
+            ..replica::Config::new(raft::Config::new(1), BootId(2))
         };
         let (incarnation, recovery_state) = (Incarnation(1), RecoveryState::Normal);
-        let recovered = Recovered {
-            identity: Identity { cluster: ClusterId(1), member: ID, incarnation, recovery_state },
-            hard_state: HardState::default(),
-            start_index: LogIndex(0),
-            start_term: Term(0),
-            config: Configuration { voters: [(ID, incarnation)].into(), ..Configuration::default() },
-            entries: Vec::new(),
-            generation: Generation(0),
-        };
+        let identity = Identity { cluster: ClusterId(1), member: ID, incarnation, recovery_state };
+        let recovered =
+            Recovered::new(identity, Configuration { voters: [(ID, incarnation)].into(), ..Configuration::default() });
         let store = Store::load(ID, &MemRows::default()).unwrap();
         let replica = Replica::new(config, recovered, LogIndex(0), &[], store.members(), Instant(0));
         Self { driver: Driver::new(replica), store, now: Instant(0) }

@@ -168,15 +168,7 @@ fn config(member: u64) -> Configuration {
 }
 
 fn empty() -> Recovered {
-    Recovered {
-        identity: identity(RecoveryState::Bootstrapping),
-        hard_state: HardState::default(),
-        start_index: LogIndex(0),
-        start_term: Term(0),
-        config: config(1),
-        entries: Vec::new(),
-        generation: Generation::first(Incarnation(5)),
-    }
+    Recovered::new(identity(RecoveryState::Bootstrapping), config(1))
 }
 
 fn create(disk: CrashDisk, options: Options) -> Wal<CrashDisk> {

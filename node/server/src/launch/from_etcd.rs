@@ -226,15 +226,8 @@ impl Joining {
             "joining an etcd cluster"
         );
         let own = incarnation(cluster, member);
-        let log = Recovered {
-            identity: Identity { cluster, member, incarnation: own, recovery_state: RecoveryState::Normal },
-            hard_state: HardState::default(),
-            start_index: LogIndex(0),
-            start_term: Term(0),
-            config: self.members.configuration_in_etcd(cluster, incarnation),
-            entries: Vec::new(),
-            generation: Generation::first(own),
-        };
+        let identity = Identity { cluster, member, incarnation: own, recovery_state: RecoveryState::Normal };
+        let log = Recovered::new(identity, self.members.configuration_in_etcd(cluster, incarnation));
         match create_log_of(data_dir.wal()?, data_dir.log_options(), &log) {
             Ok(()) => Ok(true),
             Err(WalError::Io(error)) => Err(BootError::Io(error).into()),

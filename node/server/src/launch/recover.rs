@@ -355,25 +355,18 @@ fn replica_config(
     seed: u64,
     boot_id: u64,
 ) -> replica::Config {
+    let raft = raft::Config {
+        heartbeat: config.heartbeat,
+        election_timeout: config.election_timeout,
+        inflight_messages_max: 256,
+        // Heartbeats wait behind this many bytes. More would not be faster, because it is a stream's HTTP/2 window.
+        inflight_bytes_max: 4 << 20,
+        catchup_entries: config.catchup_entries,
+        catchup_bytes: sizes.catchup_bytes,
+        ..raft::Config::new(seed)
+    };
     replica::Config {
-        raft: raft::Config {
-            heartbeat: config.heartbeat,
-            election_timeout: config.election_timeout,
-            seed,
-            append_bytes_max: 1 << 20,
-            inflight_messages_max: 256,
-            // Heartbeats wait behind this many bytes. More would not be faster, because it is a stream's HTTP/2 window.
-            inflight_bytes_max: 4 << 20,
-            catchup_entries: config.catchup_entries,
-            catchup_bytes: sizes.catchup_bytes,
-            feature_level_max: FEATURE_LEVEL,
-        },
-        boot_id: BootId(boot_id),
         request_timeout: admission_timeout(config.election_timeout),
-        read_retry: Duration::from_millis(500),
-        apply_lag_max: 5000,
-        held_max: 10_000,
-        lease_checkpoint: Duration::from_secs(300),
         auto_compaction: config.auto_compaction,
         publish: Some(MemberInfo {
             id: config.member.unwrap_or(ID_FROM_LOG),
@@ -387,5 +380,6 @@ fn replica_config(
         snapshot_window_bytes: sizes.snapshot_window_bytes,
         elects_early: true,
         awaits_restore: config.awaits_restore || config.has_found_history || data_dir.awaits_restore(),
+        ..replica::Config::new(raft, BootId(boot_id))
     }
 }

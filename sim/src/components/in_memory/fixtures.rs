@@ -16,32 +16,7 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Returns settings with the server's default timeouts. The member's number is the seed of its election timeouts.
 pub(crate) fn config(member: u64) -> Config {
-    Config {
-        raft: raft::Config {
-            heartbeat: 100 * MILLI,
-            election_timeout: SECOND,
-            seed: member,
-            append_bytes_max: 1 << 20,
-            inflight_messages_max: 64,
-            inflight_bytes_max: 1 << 20,
-            catchup_entries: 1000,
-            catchup_bytes: 1 << 20,
-            feature_level_max: FEATURE_LEVEL,
-        },
-        boot_id: BootId(1000 + member),
-        request_timeout: REQUEST_TIMEOUT,
-        read_retry: 500 * MILLI,
-        apply_lag_max: 5000,
-        held_max: 10_000,
-        lease_checkpoint: 300 * SECOND,
-        auto_compaction: None,
-        publish: None,
-        initial_members: Vec::new(),
-        leader_priority: 0,
-        snapshot_window_bytes: 4 << 20,
-        elects_early: false,
-        awaits_restore: false,
-    }
+    Config { request_timeout: REQUEST_TIMEOUT, ..Config::new(raft::Config::new(member), BootId(1000 + member)) }
 }
 
 /// Returns the empty log of an incarnation of `member`.
@@ -51,15 +26,9 @@ pub(crate) fn recovered(
     voters: BTreeMap<NodeId, Incarnation>,
     recovery_state: RecoveryState,
 ) -> Recovered {
-    Recovered {
-        identity: Identity { cluster: ClusterId(1), member, incarnation, recovery_state },
-        hard_state: HardState::default(),
-        start_index: LogIndex(0),
-        start_term: Term(0),
-        config: Configuration { voters, ..Configuration::default() },
-        entries: Vec::new(),
-        generation: Generation(0),
-    }
+    let identity = Identity { cluster: ClusterId(1), member, incarnation, recovery_state };
+    let config = Configuration { voters, ..Configuration::default() };
+    Recovered { generation: Generation(0), ..Recovered::new(identity, config) }
 }
 
 /// Returns the record of a voter that has started.

@@ -12,15 +12,7 @@ use crate::plan::draw::one_of;
 pub(super) fn empty(rng: &mut Rng) -> Recovered {
     let incarnation = Incarnation(rng.next_u64());
     let recovery_state = RecoveryState::Recovering;
-    Recovered {
-        identity: Identity { cluster: CLUSTER, member: NodeId(1), incarnation, recovery_state },
-        hard_state: HardState::default(),
-        start_index: LogIndex(0),
-        start_term: Term(0),
-        config: config(rng),
-        entries: Vec::new(),
-        generation: Generation::first(incarnation),
-    }
+    Recovered::new(Identity { cluster: CLUSTER, member: NodeId(1), incarnation, recovery_state }, config(rng))
 }
 
 fn config(rng: &mut Rng) -> Configuration {
