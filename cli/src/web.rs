@@ -4,10 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited};
-use hyper::client::conn::{http1, http2};
+use hyper::client::conn::http2;
 use hyper::{Method, Request, Response, StatusCode, body::Incoming, header};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use quorate_tls::Connector;
+use quorate_tls::{Connector, http1};
 use time::PrimitiveDateTime;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
@@ -119,8 +119,7 @@ async fn ask(
             Request::builder().method(method).uri(format!("https://{host}{path}")).body(Empty::<Bytes>::new());
         return sender.send_request(request.expect("the URL has been parsed")).await;
     }
-    let (mut sender, driver) = http1::handshake(connection).await?;
-    tokio::spawn(driver);
+    let (mut sender, _) = http1::start(connection).await?;
     let request = Request::builder().method(method).uri(path).header(header::HOST, host).body(Empty::<Bytes>::new());
     sender.send_request(request.expect("the URL has been parsed")).await
 }

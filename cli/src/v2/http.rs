@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Response, StatusCode, Uri, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use quorate_client::Boxed;
+use quorate_tls::http1::{self, SendRequest};
 use quorate_tls::{Connector, Files, HandshakeError, Options, Trust};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
@@ -200,8 +200,7 @@ async fn connect(config: &Config, origin: &str) -> Result<(String, SendRequest<F
         let stage = if HandshakeError::of(&error).is_some() { Stage::Unsent } else { Stage::Unreachable };
         stage.error(ConnectError::Dial { address: address.clone(), error }.detail())
     })?;
-    let (sender, driver) = http1::handshake(socket).await.map_err(|error| Stage::Unsent.error(root_cause(&error)))?;
-    tokio::spawn(driver);
+    let (sender, _) = http1::start(socket).await.map_err(|error| Stage::Unsent.error(root_cause(&error)))?;
     Ok((address, sender))
 }
 

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt as _, Limited};
-use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{HOST, HeaderValue, USER_AGENT};
 use hyper::http::response::Parts;
 use object_store::ClientOptions;
@@ -15,7 +14,8 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
 };
 use quorate_tls::Connector;
-use tokio::task::JoinSet;
+use quorate_tls::http1::{self, SendRequest};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tower_service::Service as _;
 
@@ -44,8 +44,14 @@ pub(crate) struct Transport {
 struct Connection {
     origin: String,
     sender: SendRequest<HttpRequestBody>,
-    /// Dropping the task closes the socket, so a canceled upload frees its body even if the server has stopped reading.
-    _task: JoinSet<hyper::Result<()>>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Connection {
+    /// Closes the socket, so a canceled upload frees its body even if the server has stopped reading.
+    fn drop(&mut self) {
+        self.task.abort();
+    }
 }
 
 /// Describes an unsuccessful response. Most of its body is left out, because Amazon S3 repeats the session token there.
@@ -85,8 +91,8 @@ impl Transport {
             let connecting = connector.clone().call(origin.parse()?);
             match connecting.await.map_err(|error| error.to_string()) {
                 Ok(stream) => {
-                    let (sender, connection) = http1::handshake(stream).await?;
-                    return Ok(Connection { origin, sender, _task: JoinSet::from_iter([connection]) });
+                    let (sender, task) = http1::start(stream).await?;
+                    return Ok(Connection { origin, sender, task });
                 }
                 Err(error) if error.contains("certificate") => errors.push(error),
                 Err(error) => return Err(format!("cannot connect to {origin}: {error}").into()),

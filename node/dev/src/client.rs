@@ -7,8 +7,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use quorate_system::{net, task};
-use quorate_tls::Stream;
+use quorate_system::net;
+use quorate_tls::{Stream, http1};
 use serde_json::Value;
 use tokio::net::UnixStream;
 
@@ -51,10 +51,7 @@ pub(super) async fn send(address: Address, mut request: Request<Body>) -> io::Re
     request
         .headers_mut()
         .insert(header::HOST, HeaderValue::from_str(&host).expect("an address is a valid header value"));
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
-    // The request or the body reports any error of the connection.
-    task::spawn(async move { drop(connection.await) });
+    let (mut sender, _) = http1::start(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     Ok(sender.send_request(request).await.map_err(io::Error::other)?.map(Body::new))
 }
 

@@ -14,6 +14,7 @@ mod der;
 mod differential;
 mod files;
 mod handshake;
+pub mod http1;
 mod name;
 pub mod pem;
 pub mod pki;

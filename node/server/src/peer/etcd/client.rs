@@ -9,18 +9,17 @@ use axum::http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
 use quorate_core::ClusterId;
 use quorate_core::request::Member;
 use quorate_etcd::peer::http::{self, header};
 use quorate_etcd::peer::{Answer, Question};
 use quorate_member::url::{Address, Url};
 use quorate_tls::Connector;
+use quorate_tls::http1::{self, SendRequest};
 use tower_service::Service as _;
 
 use super::error::LinkError;
 use crate::peer::dial::target;
-use crate::task;
 
 /// How long an unused connection may be reused. etcd closes it after 5 s, which would fail a request on its way.
 const IDLE_MAX: Duration = Duration::from_secs(3);
@@ -115,9 +114,7 @@ impl Client {
         let (uri, mut connector) = target(url, &self.connector);
         let uri: Uri = uri.parse().map_err(LinkError::http)?;
         let stream = connector.call(uri).await.map_err(LinkError::http)?;
-        let (sender, connection) = http1::handshake(stream).await.map_err(LinkError::http)?;
-        // The task ends once the sender and its response are dropped. The request reports any error.
-        task::spawn(async { drop(connection.await) });
+        let (sender, _) = http1::start(stream).await.map_err(LinkError::http)?;
         Ok(sender)
     }
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::http::{Request, Uri};
 use http_body_util::BodyExt as _;
-use hyper_util::rt::TokioIo;
 use quorate_client::{Boxed, Pool, Transport, grpc};
 use quorate_core::error::Error;
 use quorate_member::client::{Call, Kind, Mode, Report, UNREACHABLE};
+use quorate_tls::http1;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -20,7 +20,6 @@ use tower_service::Service as _;
 use tracing::{info, warn};
 
 use crate::proxy::connection::{CONNECT_TIMEOUT, Connection, Dial, log_change};
-use crate::task;
 
 /// A call that has run for this long is not repeated.
 const RETRY_TIME: Duration = Duration::from_secs(6);
@@ -175,10 +174,8 @@ impl Upstream {
         }
         // Use HTTP/1.1, because etcd treats plaintext HTTP/2 as gRPC.
         let mut connector = self.current().0.dial.connector.clone();
-        let stream: TokioIo<_> = connector.call(url).await.map_err(GetError::Connect)?;
-        let handshake = hyper::client::conn::http1::handshake(stream).await;
-        let (mut connection, driver) = handshake.map_err(GetError::Http)?;
-        task::spawn(async move { drop(driver.await) });
+        let stream = connector.call(url).await.map_err(GetError::Connect)?;
+        let (mut connection, _) = http1::start(stream).await.map_err(GetError::Http)?;
         let response = connection.send_request(request).await.map_err(GetError::Http)?;
         Ok(response.collect().await.map_err(GetError::Http)?.to_bytes())
     }
