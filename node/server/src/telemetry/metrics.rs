@@ -13,13 +13,12 @@ use std::time::Duration;
 
 use prometheus::core::Collector;
 use prometheus::{
-    Encoder as _, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry, TextEncoder,
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    TextEncoder,
 };
 use quorate_member::service::{CLUSTER_VERSION, ETCD_VERSION};
 
 pub use self::calls::{ClientVersions, MethodMetrics, RequestMetrics, StartedCall};
-pub(crate) use self::process::process_metrics;
 
 /// The level of detail of the metrics. (etcd: `--metrics`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -400,21 +399,25 @@ impl Metrics {
     }
 
     /// Renders all metrics, including the process metrics, in Prometheus text format.
-    ///
-    /// # Panics
-    /// Never panics in practice, because writing to memory cannot fail.
     #[must_use]
     pub fn render(&self) -> String {
         self.scrapes.with_label_values(&["200"]).inc();
         // This fits the usual page. A growing buffer would touch about twice as much memory, because it is copied.
-        let mut text = Vec::with_capacity(512 << 10);
-        TextEncoder::new().encode(&self.registry.gather(), &mut text).expect("writing to memory cannot fail");
-        let text = String::from_utf8(text).expect("the format is text");
-        text + &refusals::render() + &process_metrics()
+        render_with_process(&self.registry, 512 << 10)
     }
 
     /// The media type of [`Metrics::render`].
     pub const CONTENT_TYPE: &'static str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
+}
+
+/// Renders the metrics in `registry` and those of the process in Prometheus text format. The buffer starts with room
+/// for `capacity` bytes.
+pub(crate) fn render_with_process(registry: &Registry, capacity: usize) -> String {
+    let mut text = String::with_capacity(capacity);
+    for families in [registry.gather(), refusals::collect(), process::collect()] {
+        TextEncoder::new().encode_utf8(&families, &mut text).expect("every metric has a name and a value");
+    }
+    text
 }
 
 /// Observes `duration` in a histogram of seconds.
@@ -423,7 +426,7 @@ pub fn observe(histogram: &Histogram, duration: Duration) {
 }
 
 /// Creates and registers metrics. The names are distinct constants, so registration cannot fail.
-struct Registrar<'a>(&'a Registry);
+pub(crate) struct Registrar<'a>(pub(crate) &'a Registry);
 
 impl Registrar<'_> {
     fn add<C: Collector + Clone + 'static>(&self, metric: Result<C, prometheus::Error>) -> C {
@@ -432,11 +435,11 @@ impl Registrar<'_> {
         metric
     }
 
-    fn gauge(&self, name: &str, help: &str) -> IntGauge {
+    pub(crate) fn gauge(&self, name: &str, help: &str) -> IntGauge {
         self.add(IntGauge::new(name, help))
     }
 
-    fn counter(&self, name: &str, help: &str) -> IntCounter {
+    pub(crate) fn counter(&self, name: &str, help: &str) -> IntCounter {
         self.add(IntCounter::new(name, help))
     }
 

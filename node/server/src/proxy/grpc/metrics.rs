@@ -2,9 +2,11 @@
 
 use std::sync::Mutex;
 
-use prometheus::{IntCounter, IntGauge, Registry, TextEncoder};
+use prometheus::{IntCounter, IntGauge, Registry};
 use quorate_member::budget::{Budget, Lane};
 use quorate_member::proxy::watch::Savings;
+
+use crate::telemetry::metrics::{Registrar, render_with_process};
 
 pub(super) struct Metrics {
     registry: Registry,
@@ -21,27 +23,19 @@ pub(super) struct Metrics {
 impl Metrics {
     pub(super) fn new() -> Self {
         let registry = Registry::new();
-        let named = |name: &str, help: &str| {
-            let gauge = IntGauge::new(name, help).expect("the name is valid");
-            registry.register(Box::new(gauge.clone())).expect("names are unique");
-            gauge
-        };
-        let gauge = |name: &str, help: &str| named(&format!("etcd_grpc_proxy_{name}"), help);
-        let events = IntCounter::new(
-            "etcd_grpc_proxy_events_coalescing_total",
-            "Number of watch responses saved by sharing watches.",
-        );
-        let events_coalescing = events.expect("the name is valid");
-        registry.register(Box::new(events_coalescing.clone())).expect("names are unique");
+        let new = Registrar(&registry);
+        let gauge = |name: &str, help: &str| new.gauge(&format!("etcd_grpc_proxy_{name}"), help);
+        let events_help = "Number of watch responses saved by sharing watches.";
         Self {
             watchers_coalescing: gauge(
                 "watchers_coalescing_total",
                 "Number of watchers that share another watcher's upstream watch.",
             ),
-            events_coalescing: Mutex::new(events_coalescing),
+            events_coalescing: Mutex::new(new.counter("etcd_grpc_proxy_events_coalescing_total", events_help)),
             cache_keys: gauge("cache_keys_total", "Number of ranges in the cache."),
-            budget_bytes: named("quorate_memory_budget_bytes", "Size of the memory budget in bytes."),
-            budget_used_bytes: named("quorate_memory_budget_used_bytes", "Bytes of the memory budget that are in use."),
+            budget_bytes: new.gauge("quorate_memory_budget_bytes", "Size of the memory budget in bytes."),
+            budget_used_bytes: new
+                .gauge("quorate_memory_budget_used_bytes", "Bytes of the memory budget that are in use."),
             cache_hits: gauge("cache_hits_total", "Number of serializable ranges served from the cache."),
             cache_misses: gauge("cache_misses_total", "Number of serializable ranges forwarded to a member."),
             registry,
@@ -57,9 +51,6 @@ impl Metrics {
         self.cache_keys.set(cached_replies.try_into().unwrap_or(i64::MAX));
         let events = self.events_coalescing.lock().expect("no holder panics");
         events.inc_by(savings.responses.saturating_sub(events.get()));
-        let mut text = TextEncoder::new().encode_to_string(&self.registry.gather()).expect("all metrics have names");
-        text.push_str(&crate::telemetry::metrics::refusals::render());
-        text.push_str(&crate::telemetry::metrics::process_metrics());
-        text
+        render_with_process(&self.registry, 0)
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! The counters belong to the process, because its listeners know no member.
 
-use std::fmt::Write as _;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
 
+use prometheus::core::{Collector as _, Metric as _};
+use prometheus::proto::MetricFamily;
+use prometheus::{IntCounterVec, Opts};
 use quorate_core::error::Error;
 use quorate_member::service::write_reply_too_large;
 use quorate_member::status::Status;
@@ -44,7 +45,10 @@ limits! {
     Pings = "pings",
 }
 
-static COUNTS: [AtomicU64; LABELS.len()] = [const { AtomicU64::new(0) }; LABELS.len()];
+static COUNTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    let help = "Number of calls and connections that were refused, by limit.";
+    IntCounterVec::new(Opts::new("quorate_refusals_total", help), &["limit"]).expect("the name is well-formed")
+});
 
 /// A part of each limit's error message.
 static MESSAGES: LazyLock<Vec<(String, Limit)>> = LazyLock::new(|| {
@@ -76,7 +80,7 @@ fn before_number(status: Status) -> String {
 impl Limit {
     /// Counts one refusal.
     pub(crate) fn count(self) {
-        COUNTS[self as usize].fetch_add(1, Ordering::Relaxed);
+        COUNTS.with_label_values(&[LABELS[self as usize]]).inc();
     }
 
     /// Counts a refusal if a call or a connection has failed with the error `message` of a limit.
@@ -86,16 +90,11 @@ impl Limit {
     }
 }
 
-/// Renders the counters in Prometheus text format.
-pub(crate) fn render() -> String {
-    let mut text = "# HELP quorate_refusals_total Number of calls and connections that were refused, by limit.\n\
-                    # TYPE quorate_refusals_total counter\n"
-        .to_owned();
-    for (label, count) in LABELS.iter().zip(&COUNTS) {
-        let count = count.load(Ordering::Relaxed);
-        writeln!(text, "quorate_refusals_total{{limit=\"{label}\"}} {count}").expect("writing to memory cannot fail");
-    }
-    text
+/// Returns the counter of every limit, in the order of their declaration.
+pub(super) fn collect() -> Vec<MetricFamily> {
+    let mut families = COUNTS.collect();
+    families[0].set_metric(LABELS.iter().map(|label| COUNTS.with_label_values(&[label]).metric()).collect());
+    families
 }
 
 #[cfg(test)]
