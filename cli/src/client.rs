@@ -34,7 +34,7 @@ pub use crate::client_config::Config;
 pub(crate) use crate::client_config::{address, uses_tls};
 use crate::connection::Channel;
 use crate::failure::{Failure, NOT_AUTHENTICATED, rpc_error};
-use crate::json::Object;
+use crate::json::{self, object};
 use crate::progress;
 
 /// The maximum number of times that a call is retried after a new login.
@@ -387,15 +387,16 @@ impl Client {
         if !self.warns {
             return;
         }
-        let line = Object::new()
-            .string("level", "warn")
-            .string("ts", &crate::logging::timestamp())
-            .string("logger", "etcd-client")
-            .string("msg", "retrying of unary invoker failed")
-            .string("target", &format!("etcd-endpoints://{}", self.config.endpoints.join(",")))
-            .raw("attempt", attempt)
-            .string("error", &rpc_error(status));
-        eprintln!("{}", line.build());
+        let line = object! {
+            level: "warn",
+            ts: crate::logging::timestamp(),
+            logger: "etcd-client",
+            msg: "retrying of unary invoker failed",
+            target: format!("etcd-endpoints://{}", self.config.endpoints.join(",")),
+            attempt,
+            error: rpc_error(status),
+        };
+        eprintln!("{}", json::text(&line));
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use crate::client_config::{Config, has_user, is_plain_tcp, redacted};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind};
-use crate::json::Object;
+use crate::json::{self, object};
 use crate::terminal::is_read_on;
 use crate::tool::Tool;
 use crate::{password_command, prompt};
@@ -121,8 +121,13 @@ fn log(level: &str, text: &str, variable: &str) {
         eprintln!("Warning: {text}: {variable}");
         return;
     }
-    let object = Object::new().string("level", level).string("ts", &crate::logging::timestamp());
-    eprintln!("{}", object.string("msg", text).string("environment-variable", variable).build());
+    let line = object! {
+        level,
+        ts: crate::logging::timestamp(),
+        msg: text,
+        #[serde(rename = "environment-variable")] variable,
+    };
+    eprintln!("{}", json::text(&line));
 }
 
 /// Prints each global flag as an environment variable assignment, for `--debug`.

@@ -16,7 +16,7 @@ mod child;
 pub mod confirm;
 pub mod failure;
 mod id;
-pub mod json;
+mod json;
 mod key_range;
 pub mod logging;
 mod peer_urls;

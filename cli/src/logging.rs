@@ -2,11 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::BorrowedFormatItem;
 use time::macros::format_description;
 
-use crate::json::Object;
+use crate::json;
 
 static DEBUG: AtomicBool = AtomicBool::new(false);
 
@@ -26,8 +27,8 @@ pub fn timestamp() -> String {
 }
 
 /// Logs a line at info level, in etcdutl's format.
-pub fn info(text: &str, fields: &Object) {
-    eprintln!("{}\tinfo\t{text}\t{}", timestamp(), fields.clone().build());
+pub fn info(text: &str, fields: &impl Serialize) {
+    eprintln!("{}\tinfo\t{text}\t{}", timestamp(), json::text(fields));
 }
 
 fn format(time: OffsetDateTime) -> String {

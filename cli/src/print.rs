@@ -13,6 +13,7 @@ use std::fmt::Display;
 
 use prost::Message;
 use quorate_api::etcdserverpb::ResponseHeader;
+use serde::Serialize;
 use tokio::signal::unix::SignalKind;
 
 pub use auth::{Changed, Role, User};
@@ -24,7 +25,7 @@ pub use watch::WatchEvents;
 pub(crate) use {endpoint::alarm_name, watch::type_name};
 
 use crate::failure::{Failure, Result};
-use crate::json::Object;
+use crate::json::{self, object};
 use crate::signals::end_by;
 use crate::terminal::is_read_on;
 use crate::{escape, go};
@@ -85,8 +86,10 @@ pub trait Show {
     /// Human-readable text.
     fn simple(&self, style: Style, out: &mut Text);
 
-    /// Returns the response as JSON without a trailing newline, or `None` if JSON is not supported.
-    fn json(&self, style: Style) -> Option<String>;
+    /// Returns the value that the `json` format serializes, or `None` if JSON is not supported.
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        None::<()>
+    }
 
     /// Writes the `fields` format. Returns false and writes nothing if that format is not supported.
     fn fields(&self, _style: Style, _out: &mut Text) -> bool {
@@ -127,8 +130,9 @@ impl Printer {
                 Some(text.bytes)
             }
             Format::Json => {
-                let json = response.json(self.style).map(|json| if is_escaped { escape::json(&json) } else { json });
-                json.map(|json| (json + "\n").into_bytes())
+                let line = response.json(self.style).map(|value| json::text(&value));
+                let line = line.map(|line| if is_escaped { escape::json(&line) } else { line });
+                line.map(|line| (line + "\n").into_bytes())
             }
             Format::Fields => response.fields(self.style, &mut text).then_some(text.bytes),
             Format::Table => response.table(self.style).map(|table| for_stdout(table.as_bytes()).into_owned()),
@@ -246,16 +250,12 @@ fn encode(message: &impl Message) -> Option<Vec<u8>> {
     Some(message.encode_to_vec())
 }
 
-fn header_json(header: Option<&ResponseHeader>) -> Option<String> {
-    header.map(|h| header_members(Object::new(), Some(h)).build())
-}
-
-/// Adds the header's own members to `object`, as etcdctl does where it embeds the header.
-fn header_members(object: Object, header: Option<&ResponseHeader>) -> Object {
-    let header = header.cloned().unwrap_or_default();
-    object
-        .number("cluster_id", header.cluster_id)
-        .number("member_id", header.member_id)
-        .number("revision", header.revision)
-        .number("raft_term", header.raft_term)
+fn header_json(header: &Option<ResponseHeader>) -> Option<impl Serialize> {
+    let header = header.as_ref()?;
+    Some(object! {
+        cluster_id?: header.cluster_id,
+        member_id?: header.member_id,
+        revision?: header.revision,
+        raft_term?: header.raft_term,
+    })
 }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::Config;
 use crate::connection::{Channel, ConnectError, Pings};
-use crate::json::Object;
+use crate::json::{self, object};
 
 /// The shortest ping interval, as in grpc-go. etcd closes a connection that pings more often than every five seconds.
 const MIN_KEEPALIVE: Duration = Duration::from_secs(10);
@@ -64,6 +64,6 @@ impl Transport<Channel> for Dialler {
 
 fn debug(text: &str) {
     if crate::logging::debug_enabled() {
-        eprintln!("{}", Object::new().string("level", "debug").string("msg", text).build());
+        eprintln!("{}", json::text(&object! { level: "debug", msg: text }));
     }
 }

@@ -6,6 +6,7 @@ mod period;
 
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::archive::WallTime;
+use serde::Serialize;
 use tokio::task::block_in_place;
 
 use self::archived::Print;
@@ -15,7 +16,7 @@ use crate::commands::archive;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::history::{Change, Difference, Differences, Filter, History, Keys, Replay, Revisions, Scan, Span};
-use crate::json::Object;
+use crate::json::{self, Base64, object};
 use crate::line::Context;
 use crate::options::values::{DECODE_CHANGES, Decoder, MANAGED_FIELDS};
 use crate::print::{Format, kv_json, shown, stdout_failure, try_write_styled, write_styled};
@@ -179,8 +180,8 @@ fn change_line(context: &Context, decoder: Decoder, change: &Change, time: Optio
         Some(kv) if kv.version == 1 => "created",
         Some(_) => "changed",
     };
-    let (object, mut start) = (Object::new().raw("revision", revision), format!("{revision}  "));
-    let object = object.string("time", &time.flatten().map(|time| time.to_string()).unwrap_or_default());
+    let object = object! { revision, time?: time.flatten().map(|time| time.to_string()) };
+    let mut start = format!("{revision}  ");
     if let Some(time) = time {
         // A time with milliseconds has 24 characters.
         start += &format!("{:24}  ", time.map_or("-".to_owned(), |time| time.to_string()));
@@ -202,8 +203,8 @@ fn difference_line(context: &Context, decoder: Decoder, Difference { key, before
     };
     let states = [before.as_ref(), after.as_ref()];
     match diff_lines(context, decoder, states) {
-        Some(diff) => line(context, Default::default(), change, key, [None; 2]) + &diff,
-        None => line(context, Default::default(), change, key, states),
+        Some(diff) => line(context, ((), String::new()), change, key, [None; 2]) + &diff,
+        None => line(context, ((), String::new()), change, key, states),
     }
 }
 
@@ -217,7 +218,7 @@ fn diff_lines(context: &Context, decoder: Decoder, states: [Option<&KeyValue>; 2
 /// `start` has the first fields of the line, as JSON and as text.
 fn line(
     context: &Context,
-    start: (Object, String),
+    start: (impl Serialize, String),
     change: &str,
     key: &[u8],
     states: [Option<&KeyValue>; 2],
@@ -225,9 +226,13 @@ fn line(
     let states = if context.args.bool("keys-only") { [None; 2] } else { states };
     let style = context.printer.style;
     let line = if context.printer.format == Format::Json {
-        let [before, after] = states.map(|state| state.map(kv_json));
-        let object = start.0.string("change", change).bytes("key", key);
-        object.some("before", before).some("after", after).build()
+        json::text(&object! {
+            #[serde(flatten)] start: start.0,
+            change,
+            key?: Base64(key),
+            before?: states[0].map(kv_json),
+            after?: states[1].map(kv_json),
+        })
     } else {
         let describe = |kv: &KeyValue| {
             let value = if style.hex { escape::name(shown(&kv.value, style)) } else { go::quote(&kv.value) };

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use serde::Serialize;
+
 use crate::client::address;
 use crate::contexts::file::{self, Settings};
 use crate::contexts::parent::{self, Parent};
@@ -10,7 +12,7 @@ use crate::contexts::{ContextError, selection};
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::{Flag, Kind};
-use crate::json::{self, Object};
+use crate::json::{List, Map, object};
 use crate::line::Context;
 use crate::print::{Show, Style, Text, write_stdout};
 use crate::{global, go, password_command, prompt};
@@ -287,7 +289,7 @@ impl Entry {
         Ok(Self { name: name.to_owned(), file, is_current: current == Some(name), settings })
     }
 
-    fn values(&self) -> impl Iterator<Item = (&'static Flag, &str)> {
+    fn values(&self) -> impl Iterator<Item = (&'static Flag, &str)> + Clone {
         file::flags().filter_map(|flag| Some((flag, self.settings.get(flag.name)?.as_str())))
     }
 }
@@ -298,14 +300,12 @@ impl Show for Entry {
         self.values().for_each(|(flag, value)| out.line(format!("{} = {}", flag.name, file::literal(flag, value))));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let settings = self.values().fold(Object::new(), |object, (flag, value)| match flag.kind {
-            Kind::Strings => object.list(flag.name, value.split(',').map(json::string)),
-            Kind::Bool | Kind::Int => object.raw(flag.name, file::literal(flag, value)),
-            _ => object.string(flag.name, value),
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let settings = self.values().filter_map(|(flag, value)| match flag.kind {
+            Kind::Strings => Some((flag.name, Vec::from_iter(value.split(',')).into())),
+            _ => (!value.is_empty()).then(|| (flag.name, file::literal(flag, value))),
         });
-        let object = Object::new().string("name", &self.name).raw("current", self.is_current);
-        Some(object.string("file", &self.file).raw("settings", settings.build()).build())
+        Some(object! { name: &self.name, current: self.is_current, file: &self.file, settings: Map(settings) })
     }
 }
 
@@ -330,7 +330,7 @@ impl Show for Listing {
         }
     }
 
-    fn json(&self, style: Style) -> Option<String> {
-        Some(Object::new().raw("contexts", json::list(self.0.iter().filter_map(|entry| entry.json(style)))).build())
+    fn json(&self, style: Style) -> Option<impl Serialize> {
+        Some(object! { contexts: List(self.0.iter().map(move |entry| entry.json(style))) })
     }
 }

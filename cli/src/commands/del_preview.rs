@@ -6,7 +6,7 @@ use quorate_api::mvccpb::KeyValue;
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::json::Object;
+use crate::json::{self, Base64, object};
 use crate::line::Context;
 use crate::pages::Pages;
 use crate::print::{Format, shown, write_stdout};
@@ -26,7 +26,7 @@ pub(super) async fn show(context: &Context, request: DeleteRangeRequest) -> Resu
         write_stdout(String::from_iter(page.iter().map(|kv| line(context, kv))).as_bytes())?;
     }
     let summary = match context.printer.format {
-        Format::Json => Object::new().raw("applied", false).raw("deleted", count).build(),
+        Format::Json => json::text(&object! { applied: false, deleted: count }),
         _ => format!("Plan: {count} to delete. Nothing was deleted, because this is a dry run."),
     };
     write_stdout((summary + "\n").as_bytes())
@@ -35,7 +35,7 @@ pub(super) async fn show(context: &Context, request: DeleteRangeRequest) -> Resu
 /// Returns the line for a key, which has a value only with `--prev-kv`.
 fn line(context: &Context, kv: &KeyValue) -> String {
     if context.printer.format == Format::Json {
-        return Object::new().bytes("key", &kv.key).string("action", "delete").bytes("value", &kv.value).build() + "\n";
+        return json::text(&object! { key?: Base64(&kv.key), action: "delete", value?: Base64(&kv.value) }) + "\n";
     }
     let [key, value] = [&kv.key, &kv.value].map(|bytes| escape::name(shown(bytes, context.printer.style)));
     if value.is_empty() { format!("delete  {key}\n") } else { format!("delete  {key}  {value}\n") }

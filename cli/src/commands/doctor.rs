@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_doctor::checkup::{Checkup, Outcome};
+use serde::Serialize;
 
 use crate::client::{Client, Config};
 use crate::commands::backup::cluster_of;
@@ -20,7 +21,7 @@ use crate::doctor::{Cluster, Finding, Trouble};
 use crate::download::{check_file, is_doubtful};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::json::{self, Object};
+use crate::json::{List, object};
 use crate::line::{Context, client_of};
 use crate::members::examine::{Records, catch_up, examine_all, reports};
 use crate::members::setup::fetch_setups;
@@ -241,19 +242,17 @@ impl Show for Diagnosis {
         self.notes.iter().for_each(|note| out.line(note));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let findings = self.findings.iter().map(|finding| {
-            Object::new()
-                .raw("subject", json::string(&finding.subject))
-                .raw("kind", json::string(finding.kind))
-                .raw("problem", json::string(&finding.problem))
-                .raw("advice", json::string(&finding.advice))
-                .build()
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let findings = self.findings.iter().map(|Finding { subject, kind, problem, advice, .. }| {
+            object! { subject, kind, problem, advice }
         });
-        let object = Object::new().raw("healthy", self.findings.is_empty()).raw("members", self.members);
-        let object = if self.is_complete { object } else { object.raw("incomplete", true) };
-        let notes = self.notes.iter().map(|note| json::string(note));
-        Some(object.raw("findings", json::list(findings)).list("notes", notes).build())
+        Some(object! {
+            healthy: self.findings.is_empty(),
+            members: self.members,
+            incomplete?: !self.is_complete,
+            findings: List(findings),
+            notes?: &self.notes,
+        })
     }
 
     fn table(&self, _style: Style) -> Option<String> {

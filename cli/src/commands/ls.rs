@@ -3,7 +3,7 @@
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::json::Object;
+use crate::json::{self, Base64, object};
 use crate::key_range::prefix_range;
 use crate::levels::{self, Listing, Row};
 use crate::line::Context;
@@ -45,7 +45,7 @@ pub(super) async fn ls(context: &Context) -> Result<()> {
 /// The name is always escaped, so that it takes one line.
 fn line(context: &Context, row: &Row) -> String {
     if context.printer.format == Format::Json {
-        Object::new().bytes("name", row.name()).raw("is_prefix", row.is_group()).raw("keys", row.keys).build() + "\n"
+        json::text(&object! { name?: Base64(row.name()), is_prefix: row.is_group(), keys: row.keys }) + "\n"
     } else {
         format!("{:>7}  {}\n", row.keys, escape::name(shown(row.name(), context.printer.style)))
     }

@@ -11,7 +11,7 @@ use quorate_storage::snapshot_file::DiskFile;
 use crate::commands::endpoint::{self, CLUSTER};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::json::Object;
+use crate::json::object;
 use crate::line::Context;
 use crate::tool::Tool;
 use crate::{go, logging};
@@ -103,7 +103,7 @@ pub(super) fn defrag(context: &Context) -> Result<()> {
     })?;
     if context.program.tool != Tool::Quoratectl {
         // Scripts wait for this line.
-        logging::info("finished defragmenting directory", &Object::new().string("path", data_dir));
+        logging::info("finished defragmenting directory", &object! { path?: data_dir });
     }
     Ok(())
 }

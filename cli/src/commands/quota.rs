@@ -4,6 +4,7 @@ use bytesize::ByteSize;
 use quorate_api::etcdserverpb::StatusRequest;
 use quorate_api::quorate::quota::v1::{ListQuotasRequest, Quota, RemoveQuotaRequest, SetQuotaRequest};
 use quorate_core::quota::HISTORY_FACTOR;
+use serde::Serialize;
 use tonic::{Code, Status};
 
 use crate::client::Client;
@@ -11,7 +12,7 @@ use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
-use crate::json::{self, Object};
+use crate::json::{Base64, List, object};
 use crate::line::Context;
 use crate::print::{Show, Style, Text, shown};
 
@@ -118,10 +119,6 @@ impl Show for Done {
     fn simple(&self, _style: Style, out: &mut Text) {
         out.line(&self.0);
     }
-
-    fn json(&self, _style: Style) -> Option<String> {
-        None
-    }
 }
 
 /// The output of `quota list`.
@@ -145,16 +142,16 @@ impl Show for Listing {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let quota = |quota: &Quota| {
-            Object::new()
-                .raw("prefix", json::bytes(&quota.prefix))
-                .raw("each", quota.each)
-                .raw("limit_bytes", quota.limit_bytes)
-                .raw("largest", json::bytes(&quota.largest))
-                .raw("used_bytes", quota.used_bytes)
-                .build()
-        };
-        Some(Object::new().raw("quotas", json::list(self.0.iter().map(quota))).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let quotas = self.0.iter().map(|quota| {
+            object! {
+                prefix: Base64(&quota.prefix),
+                each: quota.each,
+                limit_bytes: quota.limit_bytes,
+                largest: Base64(&quota.largest),
+                used_bytes: quota.used_bytes,
+            }
+        });
+        Some(object! { quotas: List(quotas) })
     }
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use quorate_core::Revision;
 use quorate_member::client::restore::{self as calls, Ending, Error, Pause};
+use serde::Serialize;
 use tonic::{Code, Status};
 
 use self::plan::{Plan, Present};
@@ -28,7 +29,7 @@ use crate::client::Client;
 use crate::commands::archive;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
-use crate::json::{self, Object};
+use crate::json::object;
 use crate::line::definition::joined;
 use crate::line::{Context, authenticated};
 use crate::members::one_member;
@@ -234,9 +235,8 @@ impl Show for Report {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let object = Object::new().raw("keys", self.keys).raw("revision", self.revision);
-        let saved = self.saved.as_ref().map(|path| json::string(&path.to_string_lossy()));
-        Some(object.raw("replaced_users", self.replaced_users).some("saved", saved).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let saved = self.saved.as_ref().map(|path| path.to_string_lossy());
+        Some(object! { keys: self.keys, revision: self.revision.0, replaced_users: self.replaced_users, saved? })
     }
 }

@@ -22,7 +22,7 @@ use quorate_system::net;
 use crate::commands::offline::{TIMEOUT, open, open_stopped, when_free};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
-use crate::json::{Object, string};
+use crate::json::{List, object};
 use crate::line::Context;
 use crate::logging;
 use crate::progress::Progress;
@@ -82,10 +82,12 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
     let skip_log = args.bool("skip-log") || (context.program.tool != Tool::Quoratectl && !file.is_dir());
     // Scripts wait for these lines.
     let is_logged = context.program.tool != Tool::Quoratectl;
-    let what = Object::new()
-        .string("path", &file.display().to_string())
-        .string("wal-dir", &wal_dir.clone().unwrap_or_else(|| data_dir.join("member/wal")).display().to_string())
-        .string("data-dir", &data_dir.display().to_string());
+    let log_dir = wal_dir.clone().unwrap_or_else(|| data_dir.join("member/wal"));
+    let what = object! {
+        path?: file.display().to_string(),
+        #[serde(rename = "wal-dir")] wal_dir?: log_dir.display().to_string(),
+        #[serde(rename = "data-dir")] data_dir?: data_dir.display().to_string(),
+    };
     if is_logged {
         logging::info("restoring snapshot", &what);
     }
@@ -107,9 +109,10 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
     };
     if is_logged {
         for member in &members {
-            let member = Object::new()
-                .string("added-peer-id", &format!("{:x}", member.id.0))
-                .list("added-peer-peer-urls", member.peer_urls.iter().map(|url| string(&url.to_string())));
+            let member = object! {
+                #[serde(rename = "added-peer-id")] id: format!("{:x}", member.id.0),
+                #[serde(rename = "added-peer-peer-urls")] urls?: List(member.peer_urls.iter().map(ToString::to_string)),
+            };
             logging::info("added member", &member);
         }
         logging::info("restored snapshot", &what);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use serde::Serialize;
 
 use quorate_doctor::kind;
 
@@ -15,7 +16,7 @@ use crate::client::Client;
 use crate::commands::upgrade::{Build, Levels, Step};
 use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
 use crate::failure::{Failure, Result};
-use crate::json::{self, Object};
+use crate::json::{List, object};
 use crate::line::{Context, client_of};
 use crate::members::examine::{Records, catch_up, examine_all};
 use crate::members::one_member;
@@ -207,20 +208,19 @@ impl Summary {
             .collect()
     }
 
-    fn json(&self) -> String {
-        let leader = self.leader.as_deref().map_or_else(|| "null".to_owned(), json::string);
-        Object::new()
-            .string("id", &format!("{:x}", self.id))
-            .string("state", self.state())
-            .raw("leader", leader)
-            .raw("term", self.term)
-            .raw("revision", self.revision)
-            .flag("unconfirmed", self.is_unconfirmed)
-            .raw("alarms", json::list(self.alarms.iter().map(|alarm| json::string(alarm))))
-            .raw("members", json::list(self.rows.iter().map(Row::json)))
-            .some("problem", self.problem.as_deref().map(json::string))
-            .some("pending_upgrade", self.upgrade.map(Step::json))
-            .build()
+    fn json(&self) -> impl Serialize {
+        object! {
+            id: format!("{:x}", self.id),
+            state: self.state(),
+            leader: &self.leader,
+            term: self.term,
+            revision: self.revision,
+            unconfirmed?: self.is_unconfirmed,
+            alarms: &self.alarms,
+            members: List(self.rows.iter().map(Row::json)),
+            problem?: &self.problem,
+            pending_upgrade?: self.upgrade,
+        }
     }
 }
 
@@ -271,20 +271,20 @@ impl Row {
         [escape::name(&self.name), format!("{:x}", self.id), endpoint, self.role.to_owned(), applied, in_use]
     }
 
-    fn json(&self) -> String {
-        Object::new()
-            .string("name", &self.name)
-            .string("id", &format!("{:x}", self.id))
-            .string("endpoint", &self.endpoint)
-            .string("role", self.role)
-            .some("applied_index", self.progress.map(|(applied, _)| applied))
-            .some("db_size_in_use", self.progress.map(|(_, bytes)| bytes))
-            .some("version", self.build.as_ref().and_then(|build| build.version.as_deref()).map(json::string))
-            .some("feature_level", self.build.as_ref().and_then(|build| build.level))
-            .some("needs_upgrade", self.build.as_ref().map(|build| build.is_old))
-            .some("leader_priority", Some(self.leader_priority).filter(|it| *it > 0))
-            .some("problem", self.problem.as_deref().map(json::string))
-            .build()
+    fn json(&self) -> impl Serialize {
+        object! {
+            name?: &self.name,
+            id: format!("{:x}", self.id),
+            endpoint?: &self.endpoint,
+            role?: self.role,
+            applied_index?: self.progress.map(|(applied, _)| applied),
+            db_size_in_use?: self.progress.map(|(_, bytes)| bytes),
+            version?: self.build.as_ref().and_then(|build| build.version.as_deref()),
+            feature_level?: self.build.as_ref().and_then(|build| build.level),
+            needs_upgrade?: self.build.as_ref().map(|build| build.is_old),
+            leader_priority?: self.leader_priority,
+            problem?: &self.problem,
+        }
     }
 }
 
@@ -293,13 +293,11 @@ impl Show for Overview<'_> {
         self.lines().iter().for_each(|line| out.line(line));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let unreachable = self.unreachable.iter().map(|(endpoint, cause)| {
-            Object::new().string("endpoint", endpoint).string("problem", &cause.problem).build()
-        });
-        let clusters = json::list(self.clusters.iter().map(Summary::json));
-        let object = Object::new().raw("clusters", clusters).raw("unreachable", json::list(unreachable));
-        Some(object.list("warnings", self.warnings.iter().map(|warning| json::string(warning))).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let unreachable =
+            self.unreachable.iter().map(|(endpoint, cause)| object! { endpoint?, problem?: &cause.problem });
+        let clusters = self.clusters.iter().map(Summary::json);
+        Some(object! { clusters: List(clusters), unreachable: List(unreachable), warnings?: &self.warnings })
     }
 
     fn table(&self, _style: Style) -> Option<String> {

@@ -6,13 +6,14 @@ use std::path::Path;
 
 use quorate_core::{Incarnation, LogIndex, Revision, Term};
 use quorate_member::survivor::{Condition, Survivor, choose};
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::commands::offline::{TIMEOUT, WAL_DIR, open_stopped};
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::json::{Object, list, string};
+use crate::json::{self, List, object};
 use crate::line::Context;
 use crate::print::{Show, Style, Text, write_stdout};
 use crate::table::Table;
@@ -27,7 +28,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub(super) fn report(context: &Context) -> Result<()> {
     let path = context.only_argument("survivor report requires a data directory")?;
     let survivor = open_stopped(context, path, context.args.string("wal-dir"), true)?.survivor();
-    write_stdout(format!("{}\n", escape::json(&to_json(&survivor).build())).as_bytes())
+    write_stdout(format!("{}\n", escape::json(&json::text(&to_json(&survivor)))).as_bytes())
 }
 
 /// `survivor compare`.
@@ -96,15 +97,16 @@ fn label(condition: Condition) -> &'static str {
     }
 }
 
-fn to_json(survivor: &Survivor) -> Object {
-    Object::new()
-        .string("name", &survivor.name)
-        .string("condition", label(survivor.condition))
-        .raw("term", survivor.term)
-        .raw("index", survivor.index)
-        .raw("revision", survivor.revision)
-        .raw("keys", survivor.keys)
-        .raw("incarnations", list(survivor.incarnations.iter().map(|it| string(&format!("{:x}", it.0)))))
+fn to_json(survivor: &Survivor) -> impl Serialize {
+    object! {
+        name?: &survivor.name,
+        condition: label(survivor.condition),
+        term: survivor.term.0,
+        index: survivor.index.0,
+        revision: survivor.revision.0,
+        keys: survivor.keys,
+        incarnations: List(survivor.incarnations.iter().map(|it| format!("{:x}", it.0))),
+    }
 }
 
 fn from_json(report: &Value) -> std::result::Result<Survivor, ReportError> {
@@ -149,9 +151,11 @@ impl Show for Comparison<'_> {
         self.text().lines().for_each(|line| out.line(line));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let item = |at: usize| to_json(&self.survivors[at]).string("source", self.sources[at]).build();
-        Some(Object::new().raw("keep", item(self.kept)).list("survivors", (0..self.survivors.len()).map(item)).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let item = |at: usize| {
+            object! { #[serde(flatten)] survivor: to_json(&self.survivors[at]), source?: self.sources[at] }
+        };
+        Some(object! { keep: item(self.kept), survivors?: List((0..self.survivors.len()).map(item)) })
     }
 
     fn table(&self, _style: Style) -> Option<String> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest, LevelsResponse};
 use quorate_core::entry::BASELINE;
+use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -12,7 +13,6 @@ use crate::client::Client;
 use crate::doctor::{Cluster, Member};
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
-use crate::json::Object;
 use crate::line::{Context, client_of};
 use crate::members::examine::{client_for_learners, examine_all, only_cluster};
 use crate::print::{Show, Style, Text};
@@ -50,7 +50,7 @@ pub(super) async fn pending(client: &Arc<Client>, cluster: &Cluster) -> Option<S
 }
 
 /// The cluster's feature level, and the highest level that any member supports.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize)]
 pub(super) struct Step {
     from: u32,
     to: u32,
@@ -74,10 +74,6 @@ impl Step {
             ),
             format!("Once all members are upgraded, run \"{program} upgrade finalize\"."),
         ]
-    }
-
-    pub(super) fn json(self) -> String {
-        Object::new().raw("from", self.from).raw("to", self.to).build()
     }
 }
 
@@ -177,8 +173,8 @@ impl Show for Finalized {
         out.line(format!("{result}. The cluster is at feature level {to}."));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(self.0.json())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(self.0)
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use quorate_api::quorate::usage::v1::{Entry, UsageRequest, UsageResponse};
 use quorate_etcd::snapshot::EtcdFile;
 use quorate_member::service::usage::{DEPTH_MAX, LIMIT_MAX, Query, SUMMARY};
+use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -15,7 +16,7 @@ use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
-use crate::json::{self, Object};
+use crate::json::{Base64, List, object};
 use crate::line::Context;
 use crate::members::one_member;
 use crate::options::snapshot_keys;
@@ -146,6 +147,18 @@ struct Report {
     is_unconfirmed: bool,
 }
 
+fn entry_json(entry: &Entry) -> impl Serialize {
+    object! {
+        name: Base64(&entry.name),
+        truncated?: entry.truncated,
+        keys: entry.keys,
+        live_bytes: entry.live_bytes,
+        history_bytes: entry.history_bytes,
+        revisions: entry.revisions,
+        limit_bytes?: entry.limit_bytes,
+    }
+}
+
 impl Show for Report {
     fn simple(&self, style: Style, out: &mut Text) {
         let usage = &self.usage;
@@ -189,29 +202,18 @@ impl Show for Report {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let entry = |entry: &Entry| {
-            Object::new()
-                .raw("name", json::bytes(&entry.name))
-                .flag("truncated", entry.truncated)
-                .raw("keys", entry.keys)
-                .raw("live_bytes", entry.live_bytes)
-                .raw("history_bytes", entry.history_bytes)
-                .raw("revisions", entry.revisions)
-                .some("limit_bytes", (entry.limit_bytes > 0).then_some(entry.limit_bytes))
-                .build()
-        };
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
         let usage = &self.usage;
-        let object = Object::new()
-            .raw("revision", usage.revision)
-            .flag("unconfirmed", self.is_unconfirmed)
-            .some("total", usage.total.as_ref().map(entry))
-            .raw("prefixes", json::list(usage.prefixes.iter().map(entry)))
-            .raw("omitted_prefixes", usage.omitted_prefixes)
-            .raw("largest_keys", json::list(usage.largest_keys.iter().map(entry)))
-            .raw("most_rewritten_keys", json::list(usage.most_rewritten_keys.iter().map(entry)))
-            .raw("lease_bytes", usage.lease_bytes)
-            .raw("v2_bytes", usage.v2_bytes);
-        Some(object.build())
+        Some(object! {
+            revision: usage.revision,
+            unconfirmed?: self.is_unconfirmed,
+            total?: usage.total.as_ref().map(entry_json),
+            prefixes: List(usage.prefixes.iter().map(entry_json)),
+            omitted_prefixes: usage.omitted_prefixes,
+            largest_keys: List(usage.largest_keys.iter().map(entry_json)),
+            most_rewritten_keys: List(usage.most_rewritten_keys.iter().map(entry_json)),
+            lease_bytes: usage.lease_bytes,
+            v2_bytes: usage.v2_bytes,
+        })
     }
 }

@@ -20,7 +20,7 @@ pub(crate) const PATHS: [&str; 3] = ["cacert", "cert", "key"];
 pub(crate) type Settings = BTreeMap<&'static str, String>;
 
 /// The flags that a context can set.
-pub(crate) fn flags() -> impl Iterator<Item = &'static Flag> {
+pub(crate) fn flags() -> impl Iterator<Item = &'static Flag> + Clone {
     GLOBAL_FLAGS.iter().filter(|flag| !NOT_STORED.contains(&flag.name)).chain([&password_command::FLAG])
 }
 
@@ -168,14 +168,13 @@ fn check(settings: &Settings) -> Result<(), Problem> {
 }
 
 /// Formats the `value` of `flag` as TOML.
-pub(crate) fn literal(flag: &Flag, value: &str) -> String {
+pub(crate) fn literal(flag: &Flag, value: &str) -> toml::Value {
     match flag.kind {
         Kind::Bool => go::parse_bool(value).map_or_else(|_| value.into(), toml::Value::Boolean),
         Kind::Int => go::parse_int(value, 0).map_or_else(|_| value.into(), toml::Value::Integer),
         Kind::Strings => Vec::from_iter(value.split(',').map(str::trim).filter(|item| !item.is_empty())).into(),
         _ => value.into(),
     }
-    .to_string()
 }
 
 /// Sets `flag` in the file `text`, or removes it if `value` is empty. Comments and other settings stay as they are.
@@ -189,7 +188,7 @@ pub(super) fn edit(text: &mut String, flag: &Flag, value: &str) -> Result<(), Fi
             let end = if text[old.end..].starts_with(newline) { old.end + newline.len() } else { old.end };
             text.replace_range(start..end, "");
         }
-        Some((_, old)) => text.replace_range(old, &literal(flag, value)),
+        Some((_, old)) => text.replace_range(old, &literal(flag, value).to_string()),
         None if value.is_empty() => {}
         None => {
             let separator = if text.is_empty() || text.ends_with('\n') { "" } else { newline };

@@ -7,9 +7,10 @@ use quorate_api::etcdserverpb::{
     AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse,
     ResponseHeader,
 };
+use serde::Serialize;
 
 use crate::go;
-use crate::json::{self, Object};
+use crate::json::{Base64, List, object};
 use crate::key_range::prefix_end;
 use crate::print::{Show, Style, Text, encode, header_json};
 
@@ -36,8 +37,8 @@ impl Show for Changed {
         out.line(&self.text);
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(Object::new().some("header", header_json(self.header.as_ref())).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { header?: header_json(&self.header) })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -56,9 +57,8 @@ impl Show for AuthStatusResponse {
         out.line(format!("AuthRevision: {}", self.auth_revision));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let object = Object::new().some("header", header_json(self.header.as_ref())).flag("enabled", self.enabled);
-        Some(object.number("authRevision", self.auth_revision).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { header?: header_json(&self.header), enabled?: self.enabled, authRevision?: self.auth_revision })
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -82,8 +82,8 @@ impl Show for User {
         out.line(format!("Roles:{roles}"));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(names("roles", self.response.header.as_ref(), &self.response.roles))
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { header?: header_json(&self.response.header), roles?: &self.response.roles })
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -91,19 +91,13 @@ impl Show for User {
     }
 }
 
-fn names(name: &str, header: Option<&ResponseHeader>, list: &[String]) -> String {
-    let object = Object::new().some("header", header_json(header));
-    let list = (!list.is_empty()).then(|| json::list(list.iter().map(|name| json::string(name))));
-    object.some(name, list).build()
-}
-
 impl Show for AuthUserListResponse {
     fn simple(&self, _style: Style, out: &mut Text) {
         self.users.iter().for_each(|user| out.line(user));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(names("users", self.header.as_ref(), &self.users))
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { header?: header_json(&self.header), users?: &self.users })
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -116,8 +110,8 @@ impl Show for AuthRoleListResponse {
         self.roles.iter().for_each(|role| out.line(role));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(names("roles", self.header.as_ref(), &self.roles))
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { header?: header_json(&self.header), roles?: &self.roles })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -153,14 +147,11 @@ impl Show for Role {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let object = Object::new().some("header", header_json(self.response.header.as_ref()));
-        let perm = |perm: &Permission| {
-            let object = Object::new().number("permType", perm.perm_type).bytes("key", &perm.key);
-            object.bytes("range_end", &perm.range_end).build()
-        };
-        let list = (!self.response.perm.is_empty()).then(|| json::list(self.response.perm.iter().map(perm)));
-        Some(object.some("perm", list).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let permissions = self.response.perm.iter().map(|perm| {
+            object! { permType?: perm.perm_type, key?: Base64(&perm.key), range_end?: Base64(&perm.range_end) }
+        });
+        Some(object! { header?: header_json(&self.response.header), perm?: List(permissions) })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {

@@ -4,9 +4,10 @@ use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_api::etcdserverpb::{
     AlarmResponse, AlarmType, DowngradeResponse, HashKvResponse, MoveLeaderResponse, StatusResponse,
 };
+use serde::Serialize;
 
 use crate::go;
-use crate::json::{self, Object};
+use crate::json::{List, object};
 use crate::print::{Show, Style, Text, encode, header_json};
 use crate::table::Table;
 
@@ -41,14 +42,10 @@ impl Show for HealthList {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(json::list(self.0.iter().map(|h| {
-            Object::new()
-                .raw("endpoint", json::string(&h.endpoint))
-                .raw("health", h.error.is_none())
-                .raw("took", json::string(&h.took))
-                .string("error", h.error.as_deref().unwrap_or_default())
-                .build()
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(List(self.0.iter().map(|h| {
+            let error = h.error.as_deref().unwrap_or_default();
+            object! { endpoint: &h.endpoint, health: h.error.is_none(), took: &h.took, error? }
         })))
     }
 
@@ -84,10 +81,8 @@ impl Show for Statuses {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(json::list(self.0.iter().map(|(endpoint, status)| {
-            Object::new().raw("Endpoint", json::string(endpoint)).raw("Status", status_json(status)).build()
-        })))
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(List(self.0.iter().map(|(endpoint, status)| object! { Endpoint: endpoint, Status: status_json(status) })))
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -157,27 +152,23 @@ fn status_columns(endpoint: &str, status: &StatusResponse) -> Vec<String> {
     ]
 }
 
-fn status_json(status: &StatusResponse) -> String {
-    Object::new()
-        .some("header", header_json(status.header.as_ref()))
-        .string("version", &status.version)
-        .number("dbSize", status.db_size)
-        .number("leader", status.leader)
-        .number("raftIndex", status.raft_index)
-        .number("raftTerm", status.raft_term)
-        .number("raftAppliedIndex", status.raft_applied_index)
-        .list("errors", status.errors.iter().map(|e| json::string(e)))
-        .number("dbSizeInUse", status.db_size_in_use)
-        .flag("isLearner", status.is_learner)
-        .string("storageVersion", &status.storage_version)
-        .number("dbSizeQuota", status.db_size_quota)
-        .some(
-            "downgradeInfo",
-            status.downgrade_info.as_ref().map(|info| {
-                Object::new().flag("enabled", info.enabled).string("targetVersion", &info.target_version).build()
-            }),
-        )
-        .build()
+fn status_json(status: &StatusResponse) -> impl Serialize {
+    let downgrade = status.downgrade_info.as_ref();
+    object! {
+        header?: header_json(&status.header),
+        version?: &status.version,
+        dbSize?: status.db_size,
+        leader?: status.leader,
+        raftIndex?: status.raft_index,
+        raftTerm?: status.raft_term,
+        raftAppliedIndex?: status.raft_applied_index,
+        errors?: &status.errors,
+        dbSizeInUse?: status.db_size_in_use,
+        isLearner?: status.is_learner,
+        storageVersion?: &status.storage_version,
+        dbSizeQuota?: status.db_size_quota,
+        downgradeInfo?: downgrade.map(|info| object! { enabled?: info.enabled, targetVersion?: &info.target_version }),
+    }
 }
 
 fn status_fields(status: &StatusResponse, style: Style, out: &mut Text) {
@@ -204,14 +195,15 @@ impl Show for Hashes {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(json::list(self.0.iter().map(|(endpoint, r)| {
-            let hash = Object::new()
-                .some("header", header_json(r.header.as_ref()))
-                .number("hash", r.hash)
-                .number("compact_revision", r.compact_revision)
-                .number("hash_revision", r.hash_revision);
-            Object::new().raw("Endpoint", json::string(endpoint)).raw("HashKV", hash.build()).build()
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(List(self.0.iter().map(|(endpoint, r)| {
+            let hash = object! {
+                header?: header_json(&r.header),
+                hash?: r.hash,
+                compact_revision?: r.compact_revision,
+                hash_revision?: r.hash_revision,
+            };
+            object! { Endpoint: endpoint, HashKV: hash }
         })))
     }
 
@@ -242,10 +234,9 @@ impl Show for AlarmResponse {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let alarms =
-            self.alarms.iter().map(|a| Object::new().number("memberID", a.member_id).number("alarm", a.alarm).build());
-        Some(Object::new().some("header", header_json(self.header.as_ref())).list("alarms", alarms).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let alarms = self.alarms.iter().map(|a| object! { memberID?: a.member_id, alarm?: a.alarm });
+        Some(object! { header?: header_json(&self.header), alarms?: List(alarms) })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -288,8 +279,8 @@ impl Show for LeaderMoved {
         out.line(format!("Leadership transferred from {:x} to {:x}", self.from, self.to));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(Object::new().some("header", header_json(self.response.header.as_ref())).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { header?: header_json(&self.response.header) })
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -316,9 +307,8 @@ impl Show for Downgraded {
         out.line(format!("Downgrade {action} success, cluster version {}", self.response.version));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let header = Object::new().some("header", header_json(self.response.header.as_ref()));
-        Some(header.raw("version", json::string(&self.response.version)).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { header?: header_json(&self.response.header), version: &self.response.version })
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

@@ -1,14 +1,13 @@
 //! Output for `put`, `get`, `del` and `txn`.
 
 use quorate_api::etcdserverpb::response_op::Response;
-use quorate_api::etcdserverpb::{
-    DeleteRangeResponse, LeaseGrantResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse,
-};
+use quorate_api::etcdserverpb::{DeleteRangeResponse, LeaseGrantResponse, PutResponse, RangeResponse, TxnResponse};
 use quorate_api::mvccpb::KeyValue;
 use quorate_values::{ManagedFields, decode, is_binary_object};
+use serde::{Serialize, Serializer};
 
 use crate::go;
-use crate::json::{self, Object};
+use crate::json::{Base64, List, object};
 use crate::print::{Show, Style, Text, encode, header_json};
 
 impl Text {
@@ -43,32 +42,23 @@ pub(crate) fn shown(bytes: &[u8], style: Style) -> Vec<u8> {
     }
 }
 
-pub(crate) fn kv_json(kv: &KeyValue) -> String {
-    kv_object(kv).build()
+pub(crate) fn kv_json(kv: &KeyValue) -> impl Serialize {
+    object! {
+        key?: Base64(&kv.key),
+        create_revision?: kv.create_revision,
+        mod_revision?: kv.mod_revision,
+        version?: kv.version,
+        value?: Base64(&kv.value),
+        lease?: kv.lease,
+    }
 }
 
-fn kv_object(kv: &KeyValue) -> Object {
-    Object::new()
-        .bytes("key", &kv.key)
-        .number("create_revision", kv.create_revision)
-        .number("mod_revision", kv.mod_revision)
-        .number("version", kv.version)
-        .bytes("value", &kv.value)
-        .number("lease", kv.lease)
-}
-
-fn put_object(response: &PutResponse) -> Object {
-    let object = Object::new().some("header", header_json(response.header.as_ref()));
-    object.some("prev_kv", response.prev_kv.as_ref().map(kv_json))
-}
-
-fn range_json(response: &RangeResponse, kv_json: impl Fn(&KeyValue) -> String) -> String {
-    Object::new()
-        .some("header", header_json(response.header.as_ref()))
-        .list("kvs", response.kvs.iter().map(kv_json))
-        .flag("more", response.more)
-        .number("count", response.count)
-        .build()
+fn range_json<'a, T: Serialize>(
+    response: &'a RangeResponse,
+    kv_json: impl Fn(&'a KeyValue) -> T + Clone,
+) -> impl Serialize {
+    let kvs = List(response.kvs.iter().map(kv_json));
+    object! { header?: header_json(&response.header), kvs?, more?: response.more, count?: response.count }
 }
 
 impl Show for PutResponse {
@@ -79,8 +69,8 @@ impl Show for PutResponse {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(put_object(self).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { header?: header_json(&self.header), prev_kv?: self.prev_kv.as_ref().map(kv_json) })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -111,8 +101,9 @@ impl Show for LeasedPut {
         self.response.simple(style, out);
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(put_object(&self.response).string("lease", &format!("{:016x}", self.lease)).raw("ttl", self.ttl).build())
+    fn json(&self, style: Style) -> Option<impl Serialize> {
+        let lease = format!("{:016x}", self.lease);
+        Some(object! { #[serde(flatten)] put: self.response.json(style), lease, ttl: self.ttl })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -141,13 +132,15 @@ impl Show for RangeWithText {
     }
 
     /// A field whose name ends with `_text` has the exact bytes, so a script can write it back.
-    fn json(&self, _style: Style) -> Option<String> {
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
         Some(range_json(&self.response, |kv| {
-            let object = kv_object(kv).some("key_text", str::from_utf8(&kv.key).ok().map(json::string));
-            match str::from_utf8(&kv.value) {
-                _ if !self.has_values => object.build(),
-                Ok(text) if !is_binary_object(&kv.value) => object.raw("value_text", json::string(text)).build(),
-                _ => object.string("value_decoded", &decode(&kv.value, self.managed_fields).text).build(),
+            let text = str::from_utf8(&kv.value).ok().filter(|_| self.has_values && !is_binary_object(&kv.value));
+            let decoded = (self.has_values && text.is_none()).then(|| decode(&kv.value, self.managed_fields).text);
+            object! {
+                #[serde(flatten)] kv: kv_json(kv),
+                key_text?: str::from_utf8(&kv.key).ok(),
+                value_text?: text,
+                value_decoded?: decoded.unwrap_or_default(),
             }
         }))
     }
@@ -160,7 +153,7 @@ impl Show for RangeResponse {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
         Some(range_json(self, kv_json))
     }
 
@@ -187,9 +180,9 @@ impl Show for DeleteRangeResponse {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let object = Object::new().some("header", header_json(self.header.as_ref())).number("deleted", self.deleted);
-        Some(object.list("prev_kvs", self.prev_kvs.iter().map(kv_json)).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let previous = List(self.prev_kvs.iter().map(kv_json));
+        Some(object! { header?: header_json(&self.header), deleted?: self.deleted, prev_kvs?: previous })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -221,10 +214,9 @@ impl Show for TxnResponse {
         }
     }
 
-    fn json(&self, style: Style) -> Option<String> {
-        let responses = self.responses.iter().map(|op| op_json(op, style));
-        let object = Object::new().some("header", header_json(self.header.as_ref()));
-        Some(object.flag("succeeded", self.succeeded).list("responses", responses).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let responses = self.responses.iter().map(|op| object! { Response: op.response.as_ref().map(Outcome) });
+        Some(object! { header?: header_json(&self.header), succeeded?: self.succeeded, responses?: List(responses) })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -247,13 +239,17 @@ impl Show for TxnResponse {
     }
 }
 
-fn op_json(op: &ResponseOp, style: Style) -> String {
-    let (name, json) = match &op.response {
-        Some(Response::ResponseRange(r)) => ("response_range", r.json(style)),
-        Some(Response::ResponsePut(r)) => ("response_put", r.json(style)),
-        Some(Response::ResponseDeleteRange(r)) => ("response_delete_range", r.json(style)),
-        Some(Response::ResponseTxn(r)) => ("response_txn", r.json(style)),
-        None => return r#"{"Response":null}"#.to_owned(),
-    };
-    Object::new().raw("Response", Object::new().some(name, json).build()).build()
+/// The JSON of one operation in a transaction. The type needs a name, because transactions can be nested.
+struct Outcome<'a>(&'a Response);
+
+impl Serialize for Outcome<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let style = Style::default();
+        match self.0 {
+            Response::ResponseRange(r) => object! { response_range: r.json(style) }.serialize(out),
+            Response::ResponsePut(r) => object! { response_put: r.json(style) }.serialize(out),
+            Response::ResponseDeleteRange(r) => object! { response_delete_range: r.json(style) }.serialize(out),
+            Response::ResponseTxn(r) => object! { response_txn: r.json(style) }.serialize(out),
+        }
+    }
 }

@@ -4,10 +4,11 @@ use quorate_api::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
     ResponseHeader,
 };
+use serde::Serialize;
 
 use crate::go;
-use crate::json::{self, Object};
-use crate::print::{Show, Style, Text, encode, header_json, header_members};
+use crate::json::{Base64, List, object};
+use crate::print::{Show, Style, Text, encode, header_json};
 
 /// Encodes only the header, which is etcdctl's `protobuf` output for most lease responses.
 fn header_alone(header: Option<&ResponseHeader>) -> Option<Vec<u8>> {
@@ -28,9 +29,9 @@ impl Show for LeaseGrantResponse {
         out.line(format!("lease {:016x} granted with TTL({}s)", self.id, self.ttl));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let object = header_members(Object::new(), self.header.as_ref());
-        Some(object.raw("ID", self.id).raw("TTL", self.ttl).raw("Error", json::string(&self.error)).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let header = header_json(&self.header);
+        Some(object! { #[serde(flatten)] header, ID: self.id, TTL: self.ttl, Error: &self.error })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -59,8 +60,8 @@ impl Show for LeaseRevoked {
         out.line(format!("lease {:016x} revoked", self.id));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(Object::new().some("header", header_json(self.response.header.as_ref())).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { header?: header_json(&self.response.header) })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -82,9 +83,8 @@ impl Show for KeepAlive {
         out.line(format!("lease {:016x} keepalived with TTL({})", self.0.id, self.0.ttl));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let object = header_members(Object::new(), self.0.header.as_ref());
-        Some(object.raw("ID", self.0.id).raw("TTL", self.0.ttl).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { #[serde(flatten)] header: header_json(&self.0.header), ID: self.0.id, TTL: self.0.ttl })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -123,20 +123,15 @@ impl Show for TimeToLive {
         out.line(line);
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let keys = match self.response.keys.is_empty() {
-            true => "null".to_owned(),
-            false => json::list(self.response.keys.iter().map(|key| json::bytes(key))),
-        };
-        let object = header_members(Object::new(), self.response.header.as_ref());
-        Some(
-            object
-                .raw("id", self.response.id)
-                .raw("ttl", self.response.ttl)
-                .raw("granted-ttl", self.response.granted_ttl)
-                .raw("keys", keys)
-                .build(),
-        )
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys } = &self.response;
+        Some(object! {
+            #[serde(flatten)] header: header_json(header),
+            id,
+            ttl,
+            #[serde(rename = "granted-ttl")] granted_ttl,
+            keys: (!keys.is_empty()).then(|| List(keys.iter().map(|key| Base64(key)))),
+        })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -163,9 +158,9 @@ impl Show for LeaseLeasesResponse {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let leases = json::list(self.leases.iter().map(|lease| Object::new().raw("id", lease.id).build()));
-        Some(header_members(Object::new(), self.header.as_ref()).raw("leases", leases).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let leases = List(self.leases.iter().map(|lease| object! { id: lease.id }));
+        Some(object! { #[serde(flatten)] header: header_json(&self.header), leases })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {

@@ -4,9 +4,11 @@ use quorate_api::etcdserverpb::{
     Member, MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,
     ResponseHeader,
 };
+use serde::Serialize;
+use serde_json::Value;
 
-use crate::json::{self, Object};
-use crate::print::{Show, Style, Text, encode, header_json, id};
+use crate::json::{List, object};
+use crate::print::{Show, Style, Text, encode, id};
 use crate::table::Table;
 use crate::{go, shell, terminal};
 
@@ -17,7 +19,7 @@ impl Show for MemberListResponse {
         }
     }
 
-    fn json(&self, style: Style) -> Option<String> {
+    fn json(&self, style: Style) -> Option<impl Serialize> {
         Some(members_json(self.header.as_ref(), None, &self.members, style))
     }
 
@@ -62,38 +64,37 @@ fn columns(member: &Member) -> Vec<String> {
     ]
 }
 
-fn members_json(header: Option<&ResponseHeader>, member: Option<&Member>, all: &[Member], style: Style) -> String {
-    let header = match (header, style.hex) {
-        (Some(h), true) => Some(hex_header(h)),
-        (header, _) => header_json(header),
-    };
-    Object::new()
-        .some("header", header)
-        .some("member", member.map(|m| member_json(m, style)))
-        .list("members", all.iter().map(|m| member_json(m, style)))
-        .build()
+fn members_json(
+    header: Option<&ResponseHeader>,
+    member: Option<&Member>,
+    all: &[Member],
+    style: Style,
+) -> impl Serialize {
+    let header = header.map(|header| {
+        object! {
+            cluster_id?: id_json(header.cluster_id, style),
+            member_id?: id_json(header.member_id, style),
+            revision?: header.revision,
+            raft_term?: header.raft_term,
+        }
+    });
+    let members = List(all.iter().map(move |member| member_json(member, style)));
+    object! { header?, member?: member.map(|member| member_json(member, style)), members? }
 }
 
-fn hex_header(header: &ResponseHeader) -> String {
-    Object::new()
-        .string("cluster_id", &format!("{:x}", header.cluster_id))
-        .string("member_id", &format!("{:x}", header.member_id))
-        .number("revision", header.revision)
-        .number("raft_term", header.raft_term)
-        .build()
+/// Returns an ID as a hexadecimal string with `--hex`, and otherwise as a number unless it is zero.
+fn id_json(id: u64, style: Style) -> Option<Value> {
+    if style.hex { Some(format!("{id:x}").into()) } else { (id != 0).then(|| id.into()) }
 }
 
-fn member_json(member: &Member, style: Style) -> String {
-    let object = match style.hex {
-        true => Object::new().string("ID", &format!("{:x}", member.id)),
-        false => Object::new().number("ID", member.id),
-    };
-    object
-        .string("name", &member.name)
-        .list("peerURLs", member.peer_ur_ls.iter().map(|url| json::string(url)))
-        .list("clientURLs", member.client_ur_ls.iter().map(|url| json::string(url)))
-        .flag("isLearner", member.is_learner)
-        .build()
+fn member_json(member: &Member, style: Style) -> impl Serialize {
+    object! {
+        ID?: id_json(member.id, style),
+        name?: &member.name,
+        peerURLs?: &member.peer_ur_ls,
+        clientURLs?: &member.client_ur_ls,
+        isLearner?: member.is_learner,
+    }
 }
 
 /// The result of `member add`.
@@ -128,7 +129,7 @@ impl Show for MemberAdded {
         out.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     }
 
-    fn json(&self, style: Style) -> Option<String> {
+    fn json(&self, style: Style) -> Option<impl Serialize> {
         let r = &self.response;
         Some(members_json(r.header.as_ref(), r.member.as_ref(), &r.members, style))
     }
@@ -155,7 +156,7 @@ macro_rules! show_member_change {
                 out.line(format!(concat!("Member {:16x} ", $verb, " cluster {:16x}"), self.id, cluster));
             }
 
-            fn json(&self, style: Style) -> Option<String> {
+            fn json(&self, style: Style) -> Option<impl Serialize> {
                 Some(members_json(self.response.header.as_ref(), None, &self.response.members, style))
             }
 

@@ -2,9 +2,10 @@
 
 use quorate_core::store::KvHash;
 use quorate_etcd::snapshot::FileStatus;
+use serde::Serialize;
 
 use crate::go;
-use crate::json::{Object, string};
+use crate::json::object;
 use crate::print::{Show, Style, Text};
 use crate::table::Table;
 
@@ -13,14 +14,14 @@ impl Show for FileStatus {
         out.line(columns(self).join(", "));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let json = Object::new()
-            .raw("hash", self.hash)
-            .raw("revision", self.revision)
-            .raw("totalKey", self.keys)
-            .raw("totalSize", self.bytes)
-            .raw("version", string(&self.version));
-        Some(json.build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! {
+            hash: self.hash,
+            revision: self.revision,
+            totalKey: self.keys,
+            totalSize: self.bytes,
+            version: &self.version,
+        })
     }
 
     fn fields(&self, _style: Style, out: &mut Text) -> bool {
@@ -54,12 +55,8 @@ impl Show for KvHash {
         out.line(format!("{}, {}, {}", self.hash, self.revision, self.compacted));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let json = Object::new()
-            .raw("hash", self.hash)
-            .raw("hashRevision", self.revision)
-            .raw("compactRevision", self.compacted);
-        Some(json.build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { hash: self.hash, hashRevision: self.revision.0, compactRevision: self.compacted.0 })
     }
 
     fn fields(&self, _style: Style, out: &mut Text) -> bool {

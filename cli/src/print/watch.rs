@@ -3,10 +3,11 @@
 use quorate_api::etcdserverpb::WatchResponse;
 use quorate_api::mvccpb::Event;
 use quorate_api::mvccpb::event::EventType;
+use serde::Serialize;
 
-use crate::json::{self, Object};
+use crate::json::{List, object};
 use crate::print::kv::{kv_json, shown};
-use crate::print::{Show, Style, Text, encode, header_members};
+use crate::print::{Show, Style, Text, encode, header_json};
 
 /// A watch response.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,20 +34,16 @@ impl Show for WatchEvents {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
         let WatchEvents(r) = self;
-        let events = match r.events.is_empty() {
-            true => "null".to_owned(),
-            false => json::list(r.events.iter().map(event_json)),
-        };
-        let object = Object::new()
-            .raw("Header", header_members(Object::new(), r.header.as_ref()).build())
-            .raw("Events", events)
-            .raw("CompactRevision", r.compact_revision)
-            .raw("Canceled", r.canceled)
-            .raw("Created", r.created)
-            .raw("CancelReason", json::string(&r.cancel_reason));
-        Some(object.build())
+        Some(object! {
+            Header: object! { #[serde(flatten)] header: header_json(&r.header) },
+            Events: (!r.events.is_empty()).then(|| List(r.events.iter().map(event_json))),
+            CompactRevision: r.compact_revision,
+            Canceled: r.canceled,
+            Created: r.created,
+            CancelReason: &r.cancel_reason,
+        })
     }
 
     fn fields(&self, style: Style, out: &mut Text) -> bool {
@@ -66,10 +63,7 @@ impl Show for WatchEvents {
     }
 }
 
-fn event_json(event: &Event) -> String {
-    Object::new()
-        .number("type", event.r#type)
-        .some("kv", event.kv.as_ref().map(kv_json))
-        .some("prev_kv", event.prev_kv.as_ref().map(kv_json))
-        .build()
+fn event_json(event: &Event) -> impl Serialize {
+    let [kv, previous] = [&event.kv, &event.prev_kv].map(|kv| kv.as_ref().map(kv_json));
+    object! { r#type?: event.r#type, kv?, prev_kv?: previous }
 }

@@ -1,10 +1,11 @@
 //! Reads fields of JSON responses, and prints the responses of the keys API in etcdctl's formats.
 
+use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use crate::escape;
 use crate::failure::Result;
-use crate::json::{self, Object};
+use crate::json::{self, List, object};
 use crate::print::write_stdout;
 
 /// A successful response of the keys API.
@@ -55,10 +56,7 @@ impl Event {
                 self.index,
                 if is_delete { String::new() } else { format!("\n{}\n", self.value()) },
             ),
-            "json" => {
-                let object = Object::new().raw("action", json::string(self.action()));
-                object.raw("node", node_json(node)).raw("prevNode", node_json(previous)).build() + "\n"
-            }
+            "json" => json::text(&object! { action: self.action(), node: Node(node), prevNode: Node(previous) }) + "\n",
             _ => {
                 // As in etcdctl, this is not a failure, because the request has already succeeded.
                 eprintln!("Unsupported output format: {format}");
@@ -69,22 +67,24 @@ impl Event {
     }
 }
 
-/// Encodes a node as etcd's client does, whose field order and defaults differ from the server's.
-fn node_json(node: &Value) -> String {
-    if node.is_null() {
-        return "null".to_owned();
+/// Serializes a node as etcd's client does, whose field order and defaults differ from the server's.
+struct Node<'a>(&'a Value);
+
+impl Serialize for Node<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> std::result::Result<S::Ok, S::Error> {
+        let Node(node) = self;
+        let fields = object! {
+            key: text(&node["key"]),
+            dir?: node["dir"] == true,
+            value: text(&node["value"]),
+            nodes: node["nodes"].as_array().map(|nodes| List(nodes.iter().map(Node))),
+            createdIndex: number(&node["createdIndex"]),
+            modifiedIndex: number(&node["modifiedIndex"]),
+            expiration?: text(&node["expiration"]),
+            ttl?: node["ttl"].as_i64().unwrap_or(0),
+        };
+        (!node.is_null()).then_some(fields).serialize(out)
     }
-    let children = node["nodes"].as_array().map(|nodes| json::list(nodes.iter().map(node_json)));
-    Object::new()
-        .raw("key", json::string(text(&node["key"])))
-        .flag("dir", node["dir"] == true)
-        .raw("value", json::string(text(&node["value"])))
-        .raw("nodes", children.as_deref().unwrap_or("null"))
-        .raw("createdIndex", number(&node["createdIndex"]))
-        .raw("modifiedIndex", number(&node["modifiedIndex"]))
-        .string("expiration", text(&node["expiration"]))
-        .number("ttl", node["ttl"].as_i64().unwrap_or(0))
-        .build()
 }
 
 /// Prints a line that contains names, with control characters escaped if a person reads it.

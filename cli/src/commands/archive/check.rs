@@ -1,11 +1,12 @@
 //! `archive check`, which tests a storage before members rely on it.
 
 use quorate_archive::{Check, Step};
+use serde::Serialize;
 
 use super::{CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, settings};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::json::{self, Object};
+use crate::json::{List, object};
 use crate::line::Context;
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
@@ -66,14 +67,11 @@ impl Show for Report {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
         let steps = self.steps.iter().map(|step| {
-            let object = Object::new().string("name", step.name).string("result", verdict(step));
-            match &step.problem {
-                Some((problem, advice)) => object.string("problem", problem).string("advice", advice).build(),
-                None => object.build(),
-            }
+            let (problem, advice) = step.problem.clone().unwrap_or_default();
+            object! { name: step.name, result: verdict(step), problem?, advice? }
         });
-        Some(Object::new().some("server", self.server.as_deref().map(json::string)).list("steps", steps).build())
+        Some(object! { server?: self.server.as_ref(), steps?: List(steps) })
     }
 }

@@ -10,6 +10,7 @@ use quorate_member::archive::{Point, ReadError, Restored, Target, Timeline, rest
 use quorate_member::backend::Backend as _;
 use quorate_storage::fjall::FjallBackend;
 use quorate_storage::offline::write_snapshot;
+use serde::Serialize;
 use time::OffsetDateTime;
 
 use super::{
@@ -18,7 +19,7 @@ use super::{
 use crate::commands::export::{STDOUT, check_target, write_to};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
-use crate::json::Object;
+use crate::json::object;
 use crate::line::Context;
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
@@ -203,8 +204,8 @@ impl Show for Summary<'_> {
         out.line(format!("With etcdutl, \"snapshot restore\" needs --bump-revision {bump} --mark-compacted."));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let object = Object::new().raw("revision", self.point.revision).string("time", &self.point.time.to_string());
-        Some(object.raw("keys", self.keys).raw("bump_revision", self.bump).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let Point { revision, time, .. } = self.point;
+        Some(object! { revision: revision.0, time: time.to_string(), keys: self.keys, bump_revision: self.bump })
     }
 }

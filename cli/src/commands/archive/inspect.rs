@@ -1,11 +1,12 @@
 //! `archive list` trusts the names of the objects, and `archive verify` replays their contents.
 
 use quorate_member::archive::{self, Fork, Point, Problem, Range, Timeline};
+use serde::Serialize;
 
 use super::{Archive, CA_FILE, CREDENTIALS_FILE, IDENTITY_FILE, INSTANCE_ROLE, TIMELINE, WRITER, Workspace, failure};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::json::{self, Object};
+use crate::json::{self, List, object};
 use crate::line::Context;
 use crate::print::{Show, Style, Text};
 use crate::table::Table;
@@ -146,18 +147,16 @@ impl Findings {
             .collect()
     }
 
-    fn json(&self) -> String {
-        let point =
-            |it: &Point| Object::new().raw("revision", it.revision).string("time", &it.time.to_string()).build();
-        let range = |it: &Range| Object::new().raw("first", point(&it.first)).raw("last", point(&it.last)).build();
-        let gap = |it: &[Point; 2]| Object::new().raw("after", point(&it[0])).raw("before", point(&it[1])).build();
-        Object::new()
-            .string("id", &self.id)
-            .raw("ranges", json::list(self.ranges.iter().map(range)))
-            .raw("bases", json::list(self.bases.iter().map(point)))
-            .raw("problems", json::list(self.problems.iter().map(|problem| json::string(problem))))
-            .raw("known_gaps", json::list(self.known_gaps.iter().map(gap)))
-            .build()
+    fn json(&self) -> impl Serialize {
+        let point = |it: &Point| object! { revision: it.revision.0, time: it.time.to_string() };
+        let gap = move |it: &[Point; 2]| object! { after: point(&it[0]), before: point(&it[1]) };
+        object! {
+            id?: &self.id,
+            ranges: List(self.ranges.iter().map(move |it| object! { first: point(&it.first), last: point(&it.last) })),
+            bases: List(self.bases.iter().map(point)),
+            problems: &self.problems,
+            known_gaps: List(self.known_gaps.iter().map(gap)),
+        }
     }
 }
 
@@ -179,16 +178,16 @@ impl Show for Report {
         self.0.iter().flat_map(Findings::lines).for_each(|line| out.line(line));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(Object::new().raw("timelines", json::list(self.0.iter().map(Findings::json))).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! { timelines: List(self.0.iter().map(Findings::json)) })
     }
 
     fn fields(&self, _style: Style, out: &mut Text) -> bool {
         for (id, range) in self.ranges() {
-            out.field("Timeline", json::string(id));
+            out.field("Timeline", json::text(&id));
             for (name, point) in [("First", range.first), ("Last", range.last)] {
                 out.field(&format!("{name}Revision"), point.revision);
-                out.field(&format!("{name}Time"), json::string(&point.time.to_string()));
+                out.field(&format!("{name}Time"), json::text(&point.time.to_string()));
             }
             out.line("");
         }

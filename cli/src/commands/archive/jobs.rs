@@ -7,12 +7,13 @@ use quorate_api::quorate::archive::v1::{
     ArchivePolicyRequest, ArchivePolicyResponse, EndEncryptionRequest, JobResponse,
 };
 use quorate_member::archive::{Job, WallTime};
+use serde::Serialize;
 use tonic::Code;
 
 use crate::doctor::{Cluster, Member};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
-use crate::json::Object;
+use crate::json::object;
 use crate::line::{Context, client_of};
 use crate::members::examine::{examine_all, only_cluster};
 use crate::print::{Show, Style, Text};
@@ -25,7 +26,7 @@ pub(crate) async fn base(context: &Context) -> Result<()> {
     let JobResponse { timeline, base_revision, .. } = order(context, Job::Base).await?;
     context.printer.show(&Done {
         text: format!("Stored a base of revision {base_revision} in timeline {timeline}"),
-        json: Object::new().string("timeline", &timeline).raw("revision", base_revision).build(),
+        json: object! { timeline?, revision: base_revision },
     })
 }
 
@@ -38,7 +39,7 @@ pub(crate) async fn expire(context: &Context) -> Result<()> {
     let JobResponse { timeline, deleted, .. } = order(context, Job::Expire(now)).await?;
     context.printer.show(&Done {
         text: format!("Deleted {deleted} object{} from timeline {timeline}", if deleted == 1 { "" } else { "s" }),
-        json: Object::new().string("timeline", &timeline).raw("deleted", deleted).build(),
+        json: object! { timeline?, deleted },
     })
 }
 
@@ -46,13 +47,13 @@ async fn preview(context: &Context, now: WallTime) -> Result<()> {
     let JobResponse { timeline, deleted, kept_revision, kept_time, .. } = order(context, Job::Preview(now)).await?;
     let mut text =
         format!("Would delete {deleted} object{} from timeline {timeline}", if deleted == 1 { "" } else { "s" });
-    let mut json = Object::new().string("timeline", &timeline).raw("expired", deleted);
+    let mut first = None;
     if kept_revision > 0 {
         let time = WallTime(kept_time).to_string();
         text += &format!(", which would then start at revision {kept_revision} ({time})");
-        json = json.raw("first", Object::new().raw("revision", kept_revision).string("time", &time).build());
+        first = Some(object! { revision: kept_revision, time });
     }
-    context.printer.show(&Done { text, json: json.build() })
+    context.printer.show(&Done { text, json: object! { timeline?, expired: deleted, first? } })
 }
 
 /// `archive end-encryption`.
@@ -66,7 +67,7 @@ pub(crate) async fn end_encryption(context: &Context) -> Result<()> {
     })?;
     context.printer.show(&Done {
         text: "New objects are not encrypted. Keep any private keys until the earlier objects have expired.".to_owned(),
-        json: Object::new().raw("encrypted", false).build(),
+        json: object! { encrypted: false },
     })
 }
 
@@ -138,18 +139,18 @@ fn check_keys(settings: &ArchivePolicyResponse, cluster: &Cluster, leader: u64) 
     Ok(())
 }
 
-struct Done {
+struct Done<T> {
     text: String,
-    json: String,
+    json: T,
 }
 
-impl Show for Done {
+impl<T: Serialize> Show for Done<T> {
     fn simple(&self, _style: Style, out: &mut Text) {
         out.line(self.text.clone());
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(self.json.clone())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(&self.json)
     }
 }
 

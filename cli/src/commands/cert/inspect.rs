@@ -4,11 +4,12 @@ use std::os::unix::fs::MetadataExt as _;
 
 use quorate_tls::pki::Cert;
 use quorate_tls::{Timestamp, TlsError};
+use serde::Serialize;
 
 use super::files::{self, CertFile};
 use crate::expiry;
 use crate::failure::{Failure, Result};
-use crate::json::{self, Object};
+use crate::json::{List, object};
 use crate::line::Context;
 use crate::print::{Show, Style, Text};
 use crate::table::Table;
@@ -105,19 +106,19 @@ impl Show for Inspection<'_> {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(json::list(self.0.iter().map(|entry @ Entry { file, cert, problems }| {
-            Object::new()
-                .raw("file", json::string(file))
-                .raw("subject", json::string(&cert.subject))
-                .raw("issuer", json::string(&cert.issuer))
-                .raw("serial", json::string(&cert.serial))
-                .raw("usages", json::list(entry.usages().into_iter().map(json::string)))
-                .raw("hosts", json::list(cert.hosts.iter().map(|host| json::string(host))))
-                .string("not_before", &Timestamp(cert.not_before).to_string())
-                .string("not_after", &Timestamp(cert.not_after).to_string())
-                .raw("problems", json::list(problems.iter().map(|problem| json::string(problem))))
-                .build()
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(List(self.0.iter().map(|entry @ Entry { file, cert, problems }| {
+            object! {
+                file,
+                subject: &cert.subject,
+                issuer: &cert.issuer,
+                serial: &cert.serial,
+                usages: entry.usages(),
+                hosts: &cert.hosts,
+                not_before: Timestamp(cert.not_before).to_string(),
+                not_after: Timestamp(cert.not_after).to_string(),
+                problems,
+            }
         })))
     }
 

@@ -1,9 +1,11 @@
 //! The output of `migrate status`.
 
+use serde::Serialize;
+
 use super::instructions::{self, Part, Shell};
 use crate::commands::status::{sentences, table};
 use crate::escape;
-use crate::json::{self, Object};
+use crate::json::{List, object};
 use crate::migration::plan::{Plan, Stage, Step};
 use crate::migration::report::{Comparison, Phase};
 use crate::migration::{Facts, Hashes, Member, Program};
@@ -78,19 +80,19 @@ impl<'a> Output<'a> {
         [name, id, escape::name(program.trim_end()), self.role(member).to_owned(), lag, hash]
     }
 
-    fn member_json(&self, member: &Member) -> String {
+    fn member_json(&self, member: &Member) -> impl Serialize {
         let (program, version) = program(member);
-        Object::new()
-            .string("name", &member.name)
-            .string("id", &format!("{:x}", member.id))
-            .string("endpoint", &member.endpoint)
-            .string("program", program)
-            .string("version", &version.unwrap_or_default())
-            .string("role", self.role(member))
-            .some("lag", member.lag.as_ref().ok())
-            .some("hash", self.facts.hashes.of(member.id))
-            .some("comparison", comparison(member).map(json::string))
-            .build()
+        object! {
+            name?: &member.name,
+            id: format!("{:x}", member.id),
+            endpoint?: &member.endpoint,
+            program?,
+            version?: version.unwrap_or_default(),
+            role?: self.role(member),
+            lag?: member.lag.as_ref().ok(),
+            hash?: self.facts.hashes.of(member.id),
+            comparison?: comparison(member),
+        }
     }
 }
 
@@ -132,16 +134,16 @@ fn lines(parts: &[Part]) -> Vec<String> {
     parts.iter().flat_map(lines).collect()
 }
 
-/// Adds the sentences and the commands of an instruction to `object`.
-fn with_parts(object: Object, parts: &[Part]) -> String {
+/// Returns the sentences and the commands of an instruction.
+fn parts_json(parts: &[Part]) -> impl Serialize {
     let (mut texts, mut commands) = (Vec::new(), Vec::new());
     for part in parts {
         match part {
             Part::Text(text) => texts.push(text.as_str()),
-            Part::Command(command) => commands.push(json::string(command)),
+            Part::Command(command) => commands.push(command),
         }
     }
-    object.raw("text", json::string(&texts.join(" "))).raw("commands", json::list(commands)).build()
+    object! { text: texts.join(" "), commands }
 }
 
 impl Show for Output<'_> {
@@ -149,7 +151,7 @@ impl Show for Output<'_> {
         self.lines().iter().for_each(|line| out.line(line));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
         let Self { facts, plan, .. } = self;
         let stage = match plan.stage {
             Stage::Etcd => "etcd",
@@ -164,25 +166,21 @@ impl Show for Output<'_> {
             Step::Switch(member) => ("switch", member.name.as_str()),
             Step::Done => ("none", ""),
         };
-        let hashes = match &facts.hashes {
-            Hashes::Unknown(_) | Hashes::Skipped => Object::new().string("result", "unknown"),
-            Hashes::Compared { revision, .. } => {
-                let result = if facts.hashes.agree() { "equal" } else { "different" };
-                Object::new().string("result", result).raw("revision", revision)
-            }
+        let (result, revision) = match &facts.hashes {
+            Hashes::Unknown(_) | Hashes::Skipped => ("unknown", None),
+            Hashes::Compared { revision, .. } if facts.hashes.agree() => ("equal", Some(revision)),
+            Hashes::Compared { revision, .. } => ("different", Some(revision)),
         };
-        let problems =
-            plan.problems.iter().map(|it| Object::new().string("kind", it.kind).string("text", &it.text).build());
-        let object = Object::new()
-            .string("cluster", &format!("{:x}", self.cluster))
-            .string("stage", stage)
-            .raw("safe", plan.is_safe())
-            .raw("members", json::list(facts.members.iter().map(|member| self.member_json(member))))
-            .raw("hashes", hashes.build())
-            .raw("problems", json::list(problems))
-            .raw("next", with_parts(Object::new().string("action", action).string("member", member), &self.next))
-            .raw("back", with_parts(Object::new(), &self.back));
-        Some(object.build())
+        Some(object! {
+            cluster: format!("{:x}", self.cluster),
+            stage,
+            safe: plan.is_safe(),
+            members: List(facts.members.iter().map(|member| self.member_json(member))),
+            hashes: object! { result, revision? },
+            problems: List(plan.problems.iter().map(|it| object! { kind: it.kind, text: &it.text })),
+            next: object! { action, member?, #[serde(flatten)] parts: parts_json(&self.next) },
+            back: parts_json(&self.back),
+        })
     }
 
     fn table(&self, _style: Style) -> Option<String> {

@@ -10,6 +10,7 @@ use quorate_core::restore::PAUSE_TIMEOUT;
 use quorate_etcd::go::format_duration;
 use quorate_member::client::backoff;
 use quorate_system::secrets::redact;
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::comparison::{Comparison, Keys, all_keys};
@@ -19,7 +20,7 @@ use crate::client::Client;
 use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
-use crate::json::Object;
+use crate::json::object;
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
 
@@ -158,11 +159,16 @@ impl Show for Plan<'_> {
         self.lines().iter().for_each(|line| out.line(line));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
         let counts = self.comparison.as_ref().map(|it| [it.deleted.count, it.reverted.count, it.created.count]);
         let [deleted, reverted, created] = counts.unwrap_or([0, 0, self.snapshot.keys]);
-        let object = Object::new().raw("keys", self.snapshot.keys).raw("replaces_users", !self.keeps_users);
-        let object = object.raw("pause_seconds", self.pause.as_secs_f64());
-        Some(object.raw("deleted", deleted).raw("reverted", reverted).raw("created", created).build())
+        Some(object! {
+            keys: self.snapshot.keys,
+            replaces_users: !self.keeps_users,
+            pause_seconds: self.pause.as_secs_f64(),
+            deleted,
+            reverted,
+            created,
+        })
     }
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use quorate_api::quorate::traffic::v1::{Counts, SampleResponse};
+use serde::Serialize;
 
 use super::holders::Holders;
 use crate::commands::status::{sentences, shorten};
-use crate::json::{self, Object};
+use crate::json::{List, Map, object};
 use crate::print::{Show, Style, Text};
 use crate::{escape, go};
 
@@ -78,9 +79,8 @@ impl Rates {
         [count(calls), count(writes), count(errors), size(received), size(sent)]
     }
 
-    fn json(self, object: Object) -> String {
-        let fields = COLUMNS.iter().zip(self.0);
-        fields.fold(object, |object, (column, rate)| object.raw(column.field, (rate * 100.0).round() / 100.0)).build()
+    fn json(self) -> impl Serialize {
+        Map(COLUMNS.iter().zip(self.0).map(|(column, rate)| (column.field, (rate * 100.0).round() / 100.0)))
     }
 }
 
@@ -114,12 +114,10 @@ impl Ranking {
         lines
     }
 
-    fn json(&self) -> String {
-        json::list(
-            self.rows
-                .iter()
-                .map(|(name, rates)| rates.json(Object::new().raw("name", json::string(&escape::name(name))))),
-        )
+    fn json(&self) -> impl Serialize {
+        List(self.rows.iter().map(|(name, rates)| {
+            object! { name: escape::name(name), #[serde(flatten)] rates: rates.json() }
+        }))
     }
 }
 
@@ -152,15 +150,15 @@ impl Show for Frame {
         self.lines().iter().for_each(|line| out.line(line));
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let object = Object::new()
-            .raw("members", self.members)
-            .raw("missing", json::list(self.missing.iter().map(|problem| json::string(problem))))
-            .raw("total", self.total.json(Object::new()))
-            .raw("clients", self.clients.json())
-            .raw("prefixes", self.prefixes.json())
-            .raw("holders", self.holders.json());
-        Some(object.build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(object! {
+            members: self.members,
+            missing: &self.missing,
+            total: self.total.json(),
+            clients: self.clients.json(),
+            prefixes: self.prefixes.json(),
+            holders: self.holders.json(),
+        })
     }
 }
 

@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorate_api::quorate::traffic::v1::SampleResponse;
+use serde::Serialize;
 
 use crate::commands::status::shorten;
 use crate::escape;
-use crate::json::{self, Object};
+use crate::json::{List, Map, object};
 
 /// The name of each column, and the relative memory of the things that it counts.
 const COLUMNS: [(&str, u64); 4] = [("connections", 120), ("streams", 60), ("watchers", 2), ("leases", 1)];
@@ -45,10 +46,10 @@ impl Holders {
         [String::new(), line("HELD BY", COLUMNS.map(|(name, _)| name.to_uppercase()))].into_iter().chain(rows).collect()
     }
 
-    pub(super) fn json(&self) -> String {
-        json::list(self.0.iter().map(|(name, counts)| {
-            let object = Object::new().raw("name", json::string(name));
-            COLUMNS.iter().zip(counts).fold(object, |object, ((field, _), count)| object.raw(field, count)).build()
+    pub(super) fn json(&self) -> impl Serialize {
+        List(self.0.iter().map(|(name, counts)| {
+            let counts = Map(COLUMNS.iter().map(|(field, _)| *field).zip(counts));
+            object! { name, #[serde(flatten)] counts }
         }))
     }
 }

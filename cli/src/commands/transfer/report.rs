@@ -5,7 +5,7 @@ use quorate_api::mvccpb::KeyValue;
 use super::leases::Policy;
 use super::{Entry, keys};
 use crate::escape;
-use crate::json::Object;
+use crate::json::{self, Base64, Map, object};
 use crate::line::Context;
 use crate::options::values::Decoder;
 use crate::print::{Format, shown};
@@ -84,8 +84,7 @@ impl<'a> Report<'a> {
             _ => String::new(),
         };
         if printer.format == Format::Json {
-            return Object::new().bytes("key", &entry.key).string("action", name).string("reason", &reason).build()
-                + "\n";
+            return json::text(&object! { key?: Base64(&entry.key), action: name, reason? }) + "\n";
         } else if *action == Action::None || *action == Action::Create && !self.is_dry_run {
             return String::new();
         }
@@ -107,8 +106,8 @@ impl<'a> Report<'a> {
     pub(super) fn summary(&self, policy: Policy) -> String {
         let totals = TOTALS.into_iter().zip(self.totals);
         if self.context.printer.format == Format::Json {
-            let object = Object::new().raw("applied", !self.is_dry_run);
-            return totals.fold(object, |object, ((_, past), count)| object.raw(past, count)).build() + "\n";
+            let totals = Map(totals.map(|((_, past), count)| (past, count)));
+            return json::text(&object! { applied: !self.is_dry_run, #[serde(flatten)] totals }) + "\n";
         }
         let totals = Vec::from_iter(totals.filter(|(_, count)| *count > 0).map(|((name, past), count)| {
             if self.is_dry_run && name != "none" { format!("{count} to {name}") } else { format!("{count} {past}") }

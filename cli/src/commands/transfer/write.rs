@@ -2,8 +2,10 @@
 
 use std::io::{self, BufWriter, Write};
 
+use serde::Serialize;
+
 use super::{Entry, FORMAT};
-use crate::json::{self, Object};
+use crate::json::{self, Base64, Escapes, object};
 
 pub(super) struct Writer<'a> {
     out: BufWriter<&'a mut dyn Write>,
@@ -18,48 +20,41 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn header(&mut self, prefix: &[u8], revision: i64) -> io::Result<()> {
-        self.line(with(Object::new().string("format", FORMAT), "prefix", prefix).raw("revision", revision))
+        let (text, base64) = text_or_base64(prefix);
+        self.line(&object! { format: FORMAT, prefix?: text, prefix_base64?: base64, revision })
     }
 
     pub(super) fn entry(&mut self, Entry { key, value, lease, ttl }: &Entry) -> io::Result<()> {
         self.keys += 1;
         self.leased += u64::from(*lease != 0);
-        // The ID is a string, because many JSON tools round large numbers.
-        let lease = if *lease == 0 { String::new() } else { format!("{lease:016x}") };
-        self.line(with(with(Object::new(), "key", key), "value", value).string("lease", &lease).number("ttl", *ttl))
+        let (key, key_base64) = text_or_base64(key);
+        let (value, value_base64) = text_or_base64(value);
+        self.line(&object! {
+            key?,
+            key_base64?,
+            value?,
+            value_base64?,
+            // The ID is a string, because many JSON tools round large numbers.
+            lease?: (*lease != 0).then(|| format!("{lease:016x}")),
+            ttl?,
+        })
     }
 
     /// Writes the last line, which shows that the file is complete.
     pub(super) fn finish(&mut self) -> io::Result<()> {
-        self.line(Object::new().raw("keys", self.keys))?;
+        self.line(&object! { keys: self.keys })?;
         self.out.flush()
     }
 
-    fn line(&mut self, object: Object) -> io::Result<()> {
-        writeln!(self.out, "{}", object.build())
+    fn line(&mut self, object: &impl Serialize) -> io::Result<()> {
+        json::write(&mut self.out, object, Escapes::NonAscii)?;
+        self.out.write_all(b"\n")
     }
 }
 
-/// Adds `bytes` as the string `name`, or as `NAME_base64` if they are not text.
-fn with(object: Object, name: &str, bytes: &[u8]) -> Object {
+/// Returns `bytes` in exactly one form: as text if they are text, and otherwise for base64.
+fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<Base64<'_>>) {
     let is_text = |text: &&str| !text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r'));
-    match str::from_utf8(bytes).ok().filter(is_text) {
-        Some(text) => object.raw(name, ascii_string(text)),
-        None => object.raw(&format!("{name}_base64"), json::bytes(bytes)),
-    }
-}
-
-fn ascii_string(text: &str) -> String {
-    let json = serde_json::Value::from(text).to_string();
-    if json.is_ascii() {
-        return json;
-    }
-    let mut ascii = String::new();
-    for unit in json.encode_utf16() {
-        match u8::try_from(unit) {
-            Ok(byte @ ..0x80) => ascii.push(byte.into()),
-            _ => ascii.push_str(&format!("\\u{unit:04x}")),
-        }
-    }
-    ascii
+    let text = str::from_utf8(bytes).ok().filter(is_text);
+    (text, text.is_none().then_some(Base64(bytes)))
 }

@@ -10,6 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use quorate_api::mvccpb::KeyValue;
 use quorate_core::format::crc32c::Crc32c;
+use serde::Serialize;
 use serde::de::DeserializeSeed as _;
 use serde_json::Value;
 
@@ -17,7 +18,7 @@ use super::TIMES;
 use super::plan::{Plan, Scope, State, Step};
 use crate::failure::Failure;
 use crate::history::{Filter, Keys, Span};
-use crate::json::{self, Object};
+use crate::json::{self, Base64, List, object};
 use crate::small_json::Budget;
 use crate::{atomic_file, go};
 
@@ -57,9 +58,8 @@ pub(super) fn save(path: &Path, scope: &Scope, plan: &Plan) -> Result<(), Failur
 
 fn write(file: &mut File, scope: &Scope, plan: &Plan) -> io::Result<()> {
     let (mut out, mut total) = (BufWriter::new(file), 0);
-    let header = header_line(scope, plan.checked, plan.steps.len());
-    for line in std::iter::once(header).chain(plan.steps.iter().map(step_line)) {
-        let line = line.clone().raw("crc32c", checksum(line)).build() + "\n";
+    let header = with_checksum(header_line(scope, plan.checked, plan.steps.len()));
+    for line in std::iter::once(header).chain(plan.steps.iter().map(|step| with_checksum(step_line(step)))) {
         total += line.len() as u64;
         // A plan that cannot be read again must not be applied.
         if total >= FILE_BYTES_MAX || line.len() as u64 >= LINE_BYTES_MAX {
@@ -72,44 +72,52 @@ fn write(file: &mut File, scope: &Scope, plan: &Plan) -> io::Result<()> {
 
 /// The fields after `keys` are omitted if they are unused. A version that does not know such a field refuses the plan,
 /// because it computes another checksum.
-fn header_line(scope: &Scope, checked: i64, keys: usize) -> Object {
-    let line = Object::new()
-        .string("format", FORMAT)
-        .raw("cluster", scope.cluster)
-        .raw("prefix", json::bytes(&scope.keys.prefix))
-        .raw("base", scope.span.base)
-        .raw("last", scope.span.last)
-        .raw("checked", checked)
-        .raw("keys", keys)
-        .string("since", &scope.times[0])
-        .string("until", &scope.times[1])
-        .flag("no_delete", scope.no_delete);
-    match &scope.keys.filter {
-        Filter::All | Filter::Exact => line,
-        Filter::Patterns(patterns) => line.list("patterns", patterns.iter().map(|pattern| json::bytes(pattern))),
-        Filter::Namespace(name) => line.string("namespace", name),
+fn header_line(scope: &Scope, checked: i64, keys: usize) -> impl Serialize {
+    let (patterns, namespace) = match &scope.keys.filter {
+        Filter::All | Filter::Exact => (&[][..], ""),
+        Filter::Patterns(patterns) => (&patterns[..], ""),
+        Filter::Namespace(name) => (&[][..], &name[..]),
+    };
+    object! {
+        format: FORMAT,
+        cluster: scope.cluster,
+        prefix: Base64(&scope.keys.prefix),
+        base: scope.span.base,
+        last: scope.span.last,
+        checked,
+        keys,
+        since?: &scope.times[0],
+        until?: &scope.times[1],
+        no_delete?: scope.no_delete,
+        patterns?: List(patterns.iter().map(|pattern| Base64(pattern))),
+        namespace?,
     }
 }
 
-fn step_line(step: &Step) -> Object {
+fn step_line(step: &Step) -> impl Serialize {
     let (state, revision) = match step.state {
         State::Pending | State::LeaseEnded | State::TooLarge | State::Kept => ("pending", None),
         State::Written | State::AlreadyUndone => ("undone", None),
         State::Changed(revision) => ("changed", revision),
         State::DeletedAgain(revision) => ("changed", Some(revision)),
     };
-    Object::new()
-        .bytes("key", &step.key)
-        .raw("value", step.old.as_ref().map_or_else(|| "null".to_owned(), |old| json::bytes(&old.value)))
-        .raw("lease", step.lease().unwrap_or(0))
-        .raw("guard", step.guard)
-        .string("state", state)
-        .some("revision", revision)
+    object! {
+        key?: Base64(&step.key),
+        value: step.old.as_ref().map(|old| Base64(&old.value)),
+        lease: step.lease().unwrap_or(0),
+        guard: step.guard,
+        state,
+        revision?,
+    }
 }
 
-fn checksum(line: Object) -> u32 {
+fn with_checksum(line: impl Serialize) -> String {
+    json::text(&object! { #[serde(flatten)] line: &line, crc32c: checksum(&line) }) + "\n"
+}
+
+fn checksum(line: impl Serialize) -> u32 {
     let mut crc = Crc32c::default();
-    crc.update(line.build().as_bytes());
+    crc.update(json::text(&line).as_bytes());
     crc.finalize()
 }
 

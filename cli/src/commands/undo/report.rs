@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb::RangeRequest;
+use serde::Serialize;
 
 use super::plan::{Plan, State, Step};
 use crate::client::overlapping;
 use crate::escape;
 use crate::failure::Result;
 use crate::history::History;
-use crate::json::{Object, list};
+use crate::json::{Base64, List, object};
 use crate::options::values::Decoder;
 use crate::print::{Show, Style, Text, shown};
 
@@ -115,11 +116,10 @@ impl Show for Report<'_> {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
         let keys = self.plan.steps.iter().map(|step| {
-            let object = Object::new().bytes("key", &step.key).string("action", Action::of(step).words().0);
-            object.string("reason", &reason(step)).build()
+            object! { key?: Base64(&step.key), action: Action::of(step).words().0, reason?: reason(step) }
         });
-        Some(Object::new().raw("applied", self.is_applied).raw("keys", list(keys)).build())
+        Some(object! { applied: self.is_applied, keys: List(keys) })
     }
 }
