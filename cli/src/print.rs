@@ -19,7 +19,7 @@ use tokio::signal::unix::SignalKind;
 pub use auth::{Changed, Role, User};
 pub use endpoint::{Downgraded, Hashes, Health, HealthList, LeaderMoved, Statuses};
 pub(crate) use kv::{LeasedPut, RangeWithText, kv_json, shown};
-pub use lease::{KeepAlive, LeaseRevoked, TimeToLive};
+pub use lease::{KeepAlive, TimeToLive};
 pub use member::{MemberAdded, MemberPromoted, MemberRemoved, MemberUpdated};
 pub use watch::WatchEvents;
 pub(crate) use {endpoint::alarm_name, watch::type_name};
@@ -87,9 +87,7 @@ pub trait Show {
     fn simple(&self, style: Style, out: &mut Text);
 
     /// Returns the value that the `json` format serializes, or `None` if JSON is not supported.
-    fn json(&self, _style: Style) -> Option<impl Serialize> {
-        None::<()>
-    }
+    fn json(&self, _style: Style) -> Option<impl Serialize>;
 
     /// Writes the `fields` format. Returns false and writes nothing if that format is not supported.
     fn fields(&self, _style: Style, _out: &mut Text) -> bool {
@@ -104,6 +102,22 @@ pub trait Show {
     /// Returns the protobuf encoding, or `None` if that format is not supported.
     fn protobuf(&self) -> Option<Vec<u8>> {
         None
+    }
+}
+
+/// The result of a command as one sentence, and as a value for the `json` format.
+pub(crate) struct Done<T> {
+    pub(crate) text: String,
+    pub(crate) json: T,
+}
+
+impl<T: Serialize> Show for Done<T> {
+    fn simple(&self, _style: Style, out: &mut Text) {
+        out.line(&self.text);
+    }
+
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        Some(&self.json)
     }
 }
 

@@ -128,7 +128,7 @@ fn leases() {
     let id = 0x2040_a1f7_f8c7_2531;
     show(&mut out, "lease grant", &LeaseGrantResponse { header: header(), id, ttl: 100, error: String::new() });
     let response = LeaseRevokeResponse { header: header() };
-    show(&mut out, "lease revoke", &LeaseRevoked { id: 0x12, response });
+    show(&mut out, "lease revoke", &Changed::lease_revoked(0x12, &response));
     let response = LeaseKeepAliveResponse { header: header(), id, ttl: 100 };
     show(&mut out, "lease keep-alive", &KeepAlive(response));
     let keys = vec!["k1".into(), "k2".into()];

@@ -9,7 +9,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::line::Context;
-use crate::print::{Format, KeepAlive, LeaseRevoked, TimeToLive, write_stdout};
+use crate::print::{Changed, Format, KeepAlive, TimeToLive, write_stdout};
 use crate::session::{Loss, Session};
 use crate::tool::Tool;
 use crate::{go, id};
@@ -31,7 +31,7 @@ pub(super) async fn revoke(context: &Context) -> Result<()> {
     let id = lease_id(context.only_argument("lease revoke command needs 1 argument")?)?;
     let response = context.client()?.lease_revoke(LeaseRevokeRequest { id }).await;
     let response = response.map_err(|s| Failure::error(format!("failed to revoke lease ({})", status_text(&s))))?;
-    context.printer.show(&LeaseRevoked { id, response })
+    context.printer.show(&Changed::lease_revoked(id, &response))
 }
 
 /// `lease timetolive`.

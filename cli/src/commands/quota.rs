@@ -14,7 +14,7 @@ use crate::flags::Flag;
 use crate::go::format_size;
 use crate::json::{Base64, List, object};
 use crate::line::Context;
-use crate::print::{Show, Style, Text, shown};
+use crate::print::{Done, Show, Style, Text, shown};
 
 pub(super) const FLAGS: &[Flag] =
     &[Flag::bool("each", "the quota is for each child of the prefix, including those that do not exist yet")];
@@ -32,7 +32,7 @@ pub(super) async fn set(context: &Context) -> Result<()> {
     let (limit, ceiling) = (format_size(limit_bytes), limit_bytes.saturating_mul(HISTORY_FACTOR));
     let keys = describe(prefix, each);
     let text = format!("Quota set for {keys}: {limit} of live keys, and {} with history.", format_size(ceiling));
-    context.printer.show(&Done(text))?;
+    context.printer.show(&Done { text, json: () })?;
     if let Some(used) = used_bytes(&client, prefix, each).await.filter(|used| *used >= limit_bytes) {
         eprintln!("Warning: {} are already in use there, so new keys are refused from now on.", format_size(used));
     }
@@ -59,7 +59,7 @@ pub(super) async fn remove(context: &Context) -> Result<()> {
         )),
         _ => explain(context, status),
     })?;
-    context.printer.show(&Done(format!("Quota removed for {keys}.")))
+    context.printer.show(&Done { text: format!("Quota removed for {keys}."), json: () })
 }
 
 /// `quota list`.
@@ -110,15 +110,6 @@ async fn used_bytes(client: &Client, prefix: &[u8], each: bool) -> Option<u64> {
 /// Returns a member's `--quota-backend-bytes`, if it responds and has one.
 async fn store_quota(client: &Client) -> Option<u64> {
     u64::try_from(client.status(StatusRequest {}).await.ok()?.db_size_quota).ok().filter(|bytes| *bytes > 0)
-}
-
-/// The confirmation of a change.
-struct Done(String);
-
-impl Show for Done {
-    fn simple(&self, _style: Style, out: &mut Text) {
-        out.line(&self.0);
-    }
 }
 
 /// The output of `quota list`.

@@ -15,7 +15,7 @@ use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::line::{Context, client_of};
 use crate::members::examine::{client_for_learners, examine_all, only_cluster};
-use crate::print::{Show, Style, Text};
+use crate::print::Done;
 use crate::progress::Progress;
 
 /// `upgrade finalize`. The cluster's leader decides, so the command also works if it reaches only one member.
@@ -41,7 +41,8 @@ pub(super) async fn finalize(context: &Context) -> Result<()> {
         _ => status.into(),
     })?;
     drop(progress);
-    context.printer.show(&Finalized(step))
+    let result = if step.from < step.to { "Upgrade finalized" } else { "Nothing to finalize" };
+    context.printer.show(&Done { text: format!("{result}. The cluster is at feature level {}.", step.to), json: step })
 }
 
 /// Returns the step that `upgrade finalize` would take, if there is one.
@@ -160,21 +161,6 @@ impl Levels {
             return "the leader did not confirm the upgrade in time: try again".to_owned();
         }
         format!("cannot finalize the upgrade until every member is running and upgraded: {}", obstacles.join("; "))
-    }
-}
-
-/// The output of `upgrade finalize`.
-struct Finalized(Step);
-
-impl Show for Finalized {
-    fn simple(&self, _style: Style, out: &mut Text) {
-        let Step { from, to } = self.0;
-        let result = if from < to { "Upgrade finalized" } else { "Nothing to finalize" };
-        out.line(format!("{result}. The cluster is at feature level {to}."));
-    }
-
-    fn json(&self, _style: Style) -> Option<impl Serialize> {
-        Some(self.0)
     }
 }
 

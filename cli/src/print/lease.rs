@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::go;
 use crate::json::{Base64, List, object};
-use crate::print::{Show, Style, Text, encode, header_json};
+use crate::print::{Changed, Show, Style, Text, encode, header_json};
 
 /// Encodes only the header, which is etcdctl's `protobuf` output for most lease responses.
 fn header_alone(header: Option<&ResponseHeader>) -> Option<Vec<u8>> {
@@ -46,31 +46,10 @@ impl Show for LeaseGrantResponse {
     }
 }
 
-/// The result of `lease revoke`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct LeaseRevoked {
-    /// The lease.
-    pub id: i64,
-    /// The response.
-    pub response: LeaseRevokeResponse,
-}
-
-impl Show for LeaseRevoked {
-    fn simple(&self, _style: Style, out: &mut Text) {
-        out.line(format!("lease {:016x} revoked", self.id));
-    }
-
-    fn json(&self, _style: Style) -> Option<impl Serialize> {
-        Some(object! { header?: header_json(&self.response.header) })
-    }
-
-    fn fields(&self, style: Style, out: &mut Text) -> bool {
-        out.header(self.response.header.as_ref(), style);
-        true
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        encode(&self.response)
+impl Changed {
+    /// The result of revoking the lease `id`.
+    pub fn lease_revoked(id: i64, response: &LeaseRevokeResponse) -> Self {
+        Self::new(format!("lease {id:016x} revoked"), response.header, response)
     }
 }
 

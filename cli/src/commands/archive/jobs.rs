@@ -7,7 +7,6 @@ use quorate_api::quorate::archive::v1::{
     ArchivePolicyRequest, ArchivePolicyResponse, EndEncryptionRequest, JobResponse,
 };
 use quorate_member::archive::{Job, WallTime};
-use serde::Serialize;
 use tonic::Code;
 
 use crate::doctor::{Cluster, Member};
@@ -16,7 +15,7 @@ use crate::flags::Flag;
 use crate::json::object;
 use crate::line::{Context, client_of};
 use crate::members::examine::{examine_all, only_cluster};
-use crate::print::{Show, Style, Text};
+use crate::print::Done;
 use crate::progress::Progress;
 
 pub(crate) const EXPIRE_FLAGS: &[Flag] = &[Flag::bool("dry-run", "only count the expired objects")];
@@ -137,21 +136,6 @@ fn check_keys(settings: &ArchivePolicyResponse, cluster: &Cluster, leader: u64) 
         eprintln!("Warning: the base gets the cluster's keys, which differ from a member's flags. Run \"doctor\".");
     }
     Ok(())
-}
-
-struct Done<T> {
-    text: String,
-    json: T,
-}
-
-impl<T: Serialize> Show for Done<T> {
-    fn simple(&self, _style: Style, out: &mut Text) {
-        out.line(self.text.clone());
-    }
-
-    fn json(&self, _style: Style) -> Option<impl Serialize> {
-        Some(&self.json)
-    }
 }
 
 #[cfg(test)]
