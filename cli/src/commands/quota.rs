@@ -4,6 +4,7 @@ use bytesize::ByteSize;
 use quorate_api::etcdserverpb::StatusRequest;
 use quorate_api::quorate::quota::v1::{ListQuotasRequest, Quota, RemoveQuotaRequest, SetQuotaRequest};
 use quorate_core::quota::HISTORY_FACTOR;
+use serde::Serialize;
 use tonic::{Code, Status};
 
 use crate::client::Client;
@@ -11,9 +12,9 @@ use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
-use crate::json::{self, Object};
+use crate::json::{Base64, List, object};
 use crate::line::Context;
-use crate::print::{Show, Style, Text, shown};
+use crate::print::{Done, Show, Style, Text, shown};
 
 pub(super) const FLAGS: &[Flag] =
     &[Flag::bool("each", "the quota is for each child of the prefix, including those that do not exist yet")];
@@ -31,7 +32,7 @@ pub(super) async fn set(context: &Context) -> Result<()> {
     let (limit, ceiling) = (format_size(limit_bytes), limit_bytes.saturating_mul(HISTORY_FACTOR));
     let keys = describe(prefix, each);
     let text = format!("Quota set for {keys}: {limit} of live keys, and {} with history.", format_size(ceiling));
-    context.printer.show(&Done(text))?;
+    context.printer.show(&Done { text, json: () })?;
     if let Some(used) = used_bytes(&client, prefix, each).await.filter(|used| *used >= limit_bytes) {
         eprintln!("Warning: {} are already in use there, so new keys are refused from now on.", format_size(used));
     }
@@ -58,7 +59,7 @@ pub(super) async fn remove(context: &Context) -> Result<()> {
         )),
         _ => explain(context, status),
     })?;
-    context.printer.show(&Done(format!("Quota removed for {keys}.")))
+    context.printer.show(&Done { text: format!("Quota removed for {keys}."), json: () })
 }
 
 /// `quota list`.
@@ -111,19 +112,6 @@ async fn store_quota(client: &Client) -> Option<u64> {
     u64::try_from(client.status(StatusRequest {}).await.ok()?.db_size_quota).ok().filter(|bytes| *bytes > 0)
 }
 
-/// The confirmation of a change.
-struct Done(String);
-
-impl Show for Done {
-    fn simple(&self, _style: Style, out: &mut Text) {
-        out.line(&self.0);
-    }
-
-    fn json(&self, _style: Style) -> Option<String> {
-        None
-    }
-}
-
 /// The output of `quota list`.
 struct Listing(Vec<Quota>);
 
@@ -145,16 +133,16 @@ impl Show for Listing {
         }
     }
 
-    fn json(&self, _style: Style) -> Option<String> {
-        let quota = |quota: &Quota| {
-            Object::new()
-                .raw("prefix", json::bytes(&quota.prefix))
-                .raw("each", quota.each)
-                .raw("limit_bytes", quota.limit_bytes)
-                .raw("largest", json::bytes(&quota.largest))
-                .raw("used_bytes", quota.used_bytes)
-                .build()
-        };
-        Some(Object::new().raw("quotas", json::list(self.0.iter().map(quota))).build())
+    fn json(&self, _style: Style) -> Option<impl Serialize> {
+        let quotas = self.0.iter().map(|quota| {
+            object! {
+                prefix: Base64(&quota.prefix),
+                each: quota.each,
+                limit_bytes: quota.limit_bytes,
+                largest: Base64(&quota.largest),
+                used_bytes: quota.used_bytes,
+            }
+        });
+        Some(object! { quotas: List(quotas) })
     }
 }

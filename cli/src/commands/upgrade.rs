@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest, LevelsResponse};
 use quorate_core::entry::BASELINE;
+use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -12,10 +13,9 @@ use crate::client::Client;
 use crate::doctor::{Cluster, Member};
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
-use crate::json::Object;
 use crate::line::{Context, client_of};
 use crate::members::examine::{client_for_learners, examine_all, only_cluster};
-use crate::print::{Show, Style, Text};
+use crate::print::Done;
 use crate::progress::Progress;
 
 /// `upgrade finalize`. The cluster's leader decides, so the command also works if it reaches only one member.
@@ -41,7 +41,8 @@ pub(super) async fn finalize(context: &Context) -> Result<()> {
         _ => status.into(),
     })?;
     drop(progress);
-    context.printer.show(&Finalized(step))
+    let result = if step.from < step.to { "Upgrade finalized" } else { "Nothing to finalize" };
+    context.printer.show(&Done { text: format!("{result}. The cluster is at feature level {}.", step.to), json: step })
 }
 
 /// Returns the step that `upgrade finalize` would take, if there is one.
@@ -50,7 +51,7 @@ pub(super) async fn pending(client: &Arc<Client>, cluster: &Cluster) -> Option<S
 }
 
 /// The cluster's feature level, and the highest level that any member supports.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize)]
 pub(super) struct Step {
     from: u32,
     to: u32,
@@ -74,10 +75,6 @@ impl Step {
             ),
             format!("Once all members are upgraded, run \"{program} upgrade finalize\"."),
         ]
-    }
-
-    pub(super) fn json(self) -> String {
-        Object::new().raw("from", self.from).raw("to", self.to).build()
     }
 }
 
@@ -164,21 +161,6 @@ impl Levels {
             return "the leader did not confirm the upgrade in time: try again".to_owned();
         }
         format!("cannot finalize the upgrade until every member is running and upgraded: {}", obstacles.join("; "))
-    }
-}
-
-/// The output of `upgrade finalize`.
-struct Finalized(Step);
-
-impl Show for Finalized {
-    fn simple(&self, _style: Style, out: &mut Text) {
-        let Step { from, to } = self.0;
-        let result = if from < to { "Upgrade finalized" } else { "Nothing to finalize" };
-        out.line(format!("{result}. The cluster is at feature level {to}."));
-    }
-
-    fn json(&self, _style: Style) -> Option<String> {
-        Some(self.0.json())
     }
 }
 
