@@ -17,9 +17,10 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_api::etcdserverpb::AuthenticateRequest;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_client::Pool;
-use quorate_client::grpc::{outcome, unsent};
-use quorate_member::client::{Call, Kind, Link, Mode, Outcome};
-use quorate_member::v2::backup::BACKUP_DENIED;
+use quorate_client::grpc::{is_unsent, outcome, unsent};
+use quorate_core::error::Error;
+use quorate_member::client::{self as policy, Call, Kind, Link, Mode, Outcome};
+use quorate_member::status::Reason;
 use tokio::time::{sleep, timeout};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
@@ -244,7 +245,7 @@ impl Client {
                 match self.answered(AuthClient::new(attempt).authenticate(request)).await {
                     Ok(response) => Ok(Some(response.into_inner().token)),
                     // Without authentication, calls need no token.
-                    Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
+                    Err(status) if Reason::of(status.message()) == Error::AuthNotEnabled => Ok(None),
                     Err(status) => Err(status),
                 }
             }
@@ -341,14 +342,12 @@ impl Client {
     /// Whether `error` means that the server refused the caller without executing the request, and may accept the caller
     /// after a new login. The error may be the reason of a cancelled watch, which starts with the gRPC code.
     pub(crate) fn needs_login(&self, error: &str, had_token: bool) -> bool {
-        if error == BACKUP_DENIED {
-            return self.config.user.is_some() && !self.sends_password.swap(true, Ordering::Relaxed);
-        }
-        match error.rsplit_once("etcdserver: ").map(|(_, text)| text) {
-            Some("invalid auth token") => self.config.user.is_some(),
+        match Reason::within(error) {
+            Reason::BackupDenied => self.config.user.is_some() && !self.sends_password.swap(true, Ordering::Relaxed),
+            Reason::Error(Error::InvalidAuthToken) => self.config.user.is_some(),
             // Authentication was enabled after the client connected.
-            Some("user name is empty") => self.config.user.is_some() && !had_token,
-            Some("revision of auth store is old") => true,
+            Reason::Error(Error::UserEmpty) => self.config.user.is_some() && !had_token,
+            Reason::Error(Error::AuthOldRevision) => true,
             _ => false,
         }
     }
@@ -406,18 +405,12 @@ pub(crate) fn basic_authorization(credentials: &str) -> String {
 
 /// Whether a call that failed with `status` may succeed later.
 pub(crate) fn may_pass(status: &Status) -> bool {
-    let is_cut = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled | Code::Unknown);
-    is_not_executed(status)
-        || outcome(status) == Outcome::Unknown
-        || is_cut && !status.message().starts_with("etcdserver: ")
+    is_unsent(status) || policy::may_pass(status.code().into(), status.message())
 }
 
 /// Whether a write that failed with `status` has had no effect, and may succeed later.
 pub(crate) fn is_not_executed(status: &Status) -> bool {
-    // A learner keeps refusing.
-    outcome(status) == Outcome::NotExecuted && status.code() != Code::FailedPrecondition
-        || outcome(status) == Outcome::Paused
-        || status.message() == "etcdserver: too many requests"
+    is_unsent(status) || policy::is_not_executed(status.code().into(), status.message())
 }
 
 /// Marks `status` as a failure to log in.

@@ -1,5 +1,6 @@
 //! Why a command failed, and its exit code.
 
+use quorate_member::status::{self, Reason, is_etcd_error};
 use tonic::{Code, Status};
 
 /// A failed command: its exit code, and a line for stderr.
@@ -90,38 +91,16 @@ impl From<Status> for Failure {
 pub fn status_text(status: &Status) -> String {
     let message = status.message();
     match status.code() {
-        _ if message.starts_with("etcdserver: ") => message.to_owned(),
+        _ if is_etcd_error(message) => message.to_owned(),
         Code::DeadlineExceeded => "context deadline exceeded".to_owned(),
-        Code::Cancelled if message.contains("Timeout expired") => "context deadline exceeded".to_owned(),
+        Code::Cancelled if Reason::of(message) == Reason::Expired => "context deadline exceeded".to_owned(),
         _ => rpc_error(status),
     }
 }
 
 /// Formats `status` as grpc-go does.
 pub(crate) fn rpc_error(status: &Status) -> String {
-    format!("rpc error: code = {} desc = {}", code_name(status.code()), status.message())
-}
-
-fn code_name(code: Code) -> &'static str {
-    match code {
-        Code::Ok => "OK",
-        Code::Cancelled => "Canceled",
-        Code::Unknown => "Unknown",
-        Code::InvalidArgument => "InvalidArgument",
-        Code::DeadlineExceeded => "DeadlineExceeded",
-        Code::NotFound => "NotFound",
-        Code::AlreadyExists => "AlreadyExists",
-        Code::PermissionDenied => "PermissionDenied",
-        Code::ResourceExhausted => "ResourceExhausted",
-        Code::FailedPrecondition => "FailedPrecondition",
-        Code::Aborted => "Aborted",
-        Code::OutOfRange => "OutOfRange",
-        Code::Unimplemented => "Unimplemented",
-        Code::Internal => "Internal",
-        Code::Unavailable => "Unavailable",
-        Code::DataLoss => "DataLoss",
-        Code::Unauthenticated => "Unauthenticated",
-    }
+    status::Status::new(status.code().into(), status.message()).to_go_string()
 }
 
 #[cfg(test)]

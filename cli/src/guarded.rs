@@ -5,6 +5,8 @@ use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUni
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp};
 use quorate_api::mvccpb::KeyValue;
+use quorate_core::error::Error;
+use quorate_member::status::Reason;
 use tonic::Status;
 
 use crate::flags::Flag;
@@ -51,9 +53,10 @@ pub(crate) fn guarded(key: &Bytes, mod_revision: i64, state: Option<&KeyValue>) 
 
 /// Whether the server or this client has refused a transaction because of its size.
 pub(crate) fn is_too_large(status: &Status) -> bool {
-    ["too many operations", "request is too large", "message larger than max"]
-        .iter()
-        .any(|it| status.message().contains(it))
+    matches!(
+        Reason::of(status.message()),
+        Reason::Error(Error::TooManyOps | Error::RequestTooLarge) | Reason::MessageTooLarge
+    )
 }
 
 /// Whether the key has Kubernetes' default prefix, or the value has one of its binary formats.

@@ -8,6 +8,8 @@ mod scan;
 use std::sync::Arc;
 
 use quorate_api::etcdserverpb::{RangeRequest, ResponseHeader};
+use quorate_core::error::Error;
+use quorate_member::status::{COMPACTED, Reason};
 use tonic::{Code, Status};
 
 pub(crate) use self::keys::{Filter, Keys};
@@ -18,11 +20,9 @@ use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::pages::Pages;
 
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-
 /// Whether a call has failed because the user lacks a permission.
 pub(crate) fn is_denied(status: &Status) -> bool {
-    status.code() == Code::PermissionDenied || status.message().ends_with("permission denied")
+    status.code() == Code::PermissionDenied || Reason::within(status.message()) == Error::PermissionDenied
 }
 
 /// The history of some keys in a running cluster.
@@ -52,7 +52,7 @@ impl History {
     pub(crate) async fn is_retained(&self, revision: i64) -> Result<bool> {
         match self.client.range(self.probe(revision)).await {
             Ok(_) => Ok(true),
-            Err(status) if status.message() == COMPACTED => Ok(false),
+            Err(status) if Reason::of(status.message()) == COMPACTED => Ok(false),
             Err(status) => Err(status.into()),
         }
     }

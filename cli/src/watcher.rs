@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use quorate_core::error::Error;
 use quorate_member::client::{Outcome, backoff};
+use quorate_member::status::{COMPACTED, Reason, is_etcd_error};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -261,12 +263,12 @@ impl Stream {
         if self.logs_in_again(status.message()) {
             return End::Broken;
         }
-        let resumes = if status.message() == "etcdserver: no leader" {
+        let resumes = if Reason::of(status.message()) == Error::NoLeader {
             let waited = self.leaderless_since.get_or_insert_with(Instant::now).elapsed();
             self.is_persistent || self.has_other_endpoints() && waited < ELECTION_TIME
         } else {
             let is_cut = matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled);
-            self.client.outcome(status) != Outcome::Rejected || is_cut && !status.message().starts_with("etcdserver: ")
+            self.client.outcome(status) != Outcome::Rejected || is_cut && !is_etcd_error(status.message())
         };
         if resumes {
             return End::Broken;
@@ -298,7 +300,7 @@ fn create(request: &WatchCreateRequest) -> WatchRequest {
 /// large for its memory. That history still exists, and `cancel_reason` explains the problem.
 pub(crate) fn is_compacted(response: &WatchResponse) -> bool {
     let reason = &response.cancel_reason;
-    response.compact_revision != 0 && (reason.is_empty() || reason.contains("compacted"))
+    response.compact_revision != 0 && (reason.is_empty() || Reason::within(reason) == COMPACTED)
 }
 
 #[cfg(test)]

@@ -20,7 +20,9 @@ use std::io;
 use std::path::Path;
 
 use quorate_api::etcdserverpb::{MemberListRequest, MemberListResponse};
+use quorate_core::error::Error;
 use quorate_core::{ClusterId, NodeId};
+use quorate_member::status::Reason;
 use tonic::Status;
 
 pub(super) use self::download::download;
@@ -104,8 +106,9 @@ async fn list_members(client: &Client) -> std::result::Result<MemberListResponse
 /// reads the Secret with the login only when it starts.
 fn check_login(status: &Status) -> Result<()> {
     // A call without a token counts as the user that its certificate names, who may not exist.
-    let refusals = ["user name is empty", "user name not found", "permission denied", "authentication failed"];
-    if refusals.iter().any(|refusal| status.message().contains(refusal)) {
+    let refusals =
+        [Error::UserEmpty, Error::UserNotFound, Error::PermissionDenied, Error::AuthFailed, Error::NoPasswordUser];
+    if refusals.map(Reason::Error).contains(&Reason::within(status.message())) {
         let advice = "Put root:PASSWORD under the key `user` in the Secret that the chart's auth.secretName names";
         return Err(Failure::error(format!("the cluster refused the login ({}). {advice}", status_text(status))));
     }

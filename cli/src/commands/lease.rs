@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use quorate_core::error::Error;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::failure::{Failure, Result, status_text};
@@ -61,7 +62,7 @@ pub(super) async fn keep_alive(context: &Context) -> Result<()> {
     let first = client.keep_alive_once(id).await.map_err(|s| Failure::bad_connection(status_text(&s)))?;
     let loss = match (first.ttl > 0, context.args.bool("once")) {
         (true, true) => return context.printer.show(&KeepAlive(first)),
-        (false, true) => return Err(Failure::bad_connection("etcdserver: requested lease not found")),
+        (false, true) => return Err(Failure::bad_connection(Error::LeaseNotFound.to_string())),
         (true, false) => show_renewals(context, &Session::resume(client, sent, first)).await?,
         (false, false) => Loss::Ended,
     };

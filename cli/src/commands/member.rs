@@ -6,6 +6,7 @@ use quorate_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, StatusRequest,
 };
 use quorate_core::error::Error;
+use quorate_member::status::Reason;
 use quorate_storage::room::{Room, new_member_bytes};
 use tokio::time::Instant;
 use tonic::Status;
@@ -92,7 +93,7 @@ async fn once_healthy<T, F: Future<Output = std::result::Result<T, Status>>>(
     loop {
         let is_last = context.program.tool != Tool::Quoratectl || Instant::now() >= deadline;
         match change().await {
-            Err(status) if !is_last && status.message() == Error::Unhealthy.to_string() => {}
+            Err(status) if !is_last && Reason::of(status.message()) == Error::Unhealthy => {}
             result => return result,
         }
         tokio::time::sleep(pause).await;

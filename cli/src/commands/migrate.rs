@@ -12,7 +12,9 @@ use std::sync::Arc;
 
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_api::etcdserverpb::{self as pb, DowngradeRequest};
+use quorate_core::error::Error;
 use quorate_etcd::peer::Version;
+use quorate_member::status::Reason;
 use serde_json::Value;
 
 use self::instructions::Shell;
@@ -207,9 +209,9 @@ async fn is_downgrading(
     let request = DowngradeRequest { action: DowngradeAction::Validate.into(), version: "3.4".to_owned() };
     match client.at(&voter.endpoint).downgrade(request).await {
         Ok(_) => Ok(false),
-        Err(status) if status.message().contains("downgrade job in progress") => Ok(true),
+        Err(status) if Reason::within(status.message()) == Error::DowngradeInProcess => Ok(true),
         // The cluster's version is below 3.5, which is an obstacle of its own.
-        Err(status) if status.message().contains("invalid downgrade target version") => Ok(false),
+        Err(status) if Reason::within(status.message()) == Error::InvalidDowngradeTargetVersion => Ok(false),
         Err(status) => Err(status),
     }
 }

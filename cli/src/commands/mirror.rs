@@ -13,6 +13,7 @@ use quorate_api::etcdserverpb::{
 };
 use quorate_api::mvccpb::Event;
 use quorate_api::mvccpb::event::EventType;
+use quorate_member::status::COMPACTED;
 
 use self::destination::{Change, Destination, FENCE};
 use crate::cause::tell_why_waiting;
@@ -151,7 +152,7 @@ impl Mirror<'_> {
         watcher.create(WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() }).await;
         while let Some((_, response)) = changes.recv().await {
             if is_compacted(&response) {
-                return Err(Failure::error("etcdserver: mvcc: required revision has been compacted"));
+                return Err(Failure::error(COMPACTED));
             }
             if response.canceled {
                 return Err(Failure::error(response.cancel_reason));

@@ -3,7 +3,9 @@
 use bytesize::ByteSize;
 use quorate_api::etcdserverpb::StatusRequest;
 use quorate_api::quorate::quota::v1::{ListQuotasRequest, Quota, RemoveQuotaRequest, SetQuotaRequest};
+use quorate_core::error::Error;
 use quorate_core::quota::HISTORY_FACTOR;
+use quorate_member::status::Reason;
 use tonic::{Code, Status};
 
 use crate::client::Client;
@@ -89,7 +91,7 @@ fn name(prefix: &[u8], style: Style) -> String {
 fn explain(context: &Context, status: Status) -> Failure {
     if status.code() == Code::Unimplemented {
         Failure::error("the server has no prefix quotas, because it runs etcd")
-    } else if status.message() == quorate_core::error::Error::FeatureLevelTooLow.to_string() {
+    } else if Reason::of(status.message()) == Error::FeatureLevelTooLow {
         Failure::error(format!(
             "prefix quotas need feature level {}: upgrade all members, and run \"{} upgrade finalize\"",
             quorate_core::quota::LEVEL,

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use quorate_api::mvccpb::Event;
+use quorate_core::error::Error;
+use quorate_member::status::COMPACTED;
 use tokio::sync::mpsc;
 
 use crate::child::{exit_text, start_text};
@@ -20,7 +22,7 @@ use crate::options::values::{DECODE, Decoder, MANAGED_FIELDS};
 use crate::print::{WatchEvents, type_name, write_stdout};
 use crate::script::{self, INPUT_MAX, Script};
 use crate::tool::Tool;
-use crate::watcher::Watcher;
+use crate::watcher::{Watcher, is_compacted};
 use crate::{go, words};
 
 /// The flags of one watch.
@@ -189,11 +191,9 @@ fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> Result<Wanted> {
 async fn show(context: &Context, decoder: Decoder, response: WatchResponse, exec: &[OsString]) -> Result<()> {
     if response.canceled {
         let reason = match (response.cancel_reason.as_str(), response.compact_revision) {
-            ("", 0) => "etcdserver: mvcc: required revision is a future revision",
-            ("" | "mvcc: required revision has been compacted", _) => {
-                "etcdserver: mvcc: required revision has been compacted"
-            }
-            (reason, _) => reason,
+            ("", 0) => Error::FutureRevision.to_string(),
+            _ if is_compacted(&response) => COMPACTED.to_string(),
+            (reason, _) => reason.to_owned(),
         };
         eprintln!("watch was canceled ({reason})");
     }

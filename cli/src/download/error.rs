@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use quorate_etcd::snapshot::Discontinuity;
+use quorate_member::status::is_etcd_error;
 use quorate_storage::snapshot_file::FileError;
 use tonic::Status;
 
@@ -78,7 +79,7 @@ impl DownloadError {
 
 /// etcdctl's message for a failed snapshot call. Unlike other commands, it includes the gRPC code with etcd's errors.
 fn call_text(status: &Status) -> String {
-    if status.message().starts_with("etcdserver: ") { rpc_error(status) } else { status_text(status) }
+    if is_etcd_error(status.message()) { rpc_error(status) } else { status_text(status) }
 }
 
 /// Why a snapshot file cannot be restored.

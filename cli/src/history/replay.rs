@@ -7,11 +7,13 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb::{StatusRequest, WatchCreateRequest, WatchResponse};
 use quorate_api::mvccpb::KeyValue;
 use quorate_api::mvccpb::event::EventType;
+use quorate_core::error::Error;
 use quorate_member::client::backoff;
+use quorate_member::status::{COMPACTED, Reason};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
-use super::{COMPACTED, History, is_denied};
+use super::{History, is_denied};
 use crate::client::ANSWER_TIMEOUT;
 use crate::failure::{Failure, Result};
 use crate::watcher::{Watcher, is_compacted};
@@ -116,9 +118,12 @@ impl<'a> Replay<'a> {
     fn cancellation(&self, response: WatchResponse) -> Failure {
         match response.cancel_reason {
             _ if is_compacted(&response) => Failure::error(COMPACTED),
-            reason if !self.trusts_progress && reason.contains("permission denied") => Failure::error(
-                "etcdserver: permission denied: before etcd 3.4.31 and 3.5.13, this command must be able to read all keys",
-            ),
+            reason if !self.trusts_progress && Reason::within(&reason) == Error::PermissionDenied => {
+                Failure::error(format!(
+                    "{}: before etcd 3.4.31 and 3.5.13, this command must be able to read all keys",
+                    Error::PermissionDenied
+                ))
+            }
             reason => Failure::error(reason),
         }
     }

@@ -9,9 +9,11 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join_all, select_ok};
 use quorate_api::etcdserverpb::{self as pb, MemberListRequest, StatusRequest};
 use quorate_api::quorate::upgrade::v1::LevelsRequest;
+use quorate_core::error::Error;
 use quorate_doctor::cause::Problem;
 pub(crate) use quorate_doctor::cluster::Records;
 use quorate_doctor::kind;
+use quorate_member::status::Reason;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
@@ -250,7 +252,7 @@ fn not_used(url: &str, refusal: Refusal) -> Cause {
 
 /// Diagnoses a failed call.
 fn refused(status: &Status) -> Cause {
-    match status.message().ends_with("rpc not supported for learner") {
+    match Reason::within(status.message()) == Error::NotSupportedForLearner {
         true => Cause {
             kind: LEARNER,
             problem: "is a learner, which refuses logins and does not list the members".to_owned(),

@@ -7,7 +7,9 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quorate_api::etcdserverpb::{MemberListRequest, RangeRequest, ResponseHeader, StatusRequest, StatusResponse};
 use quorate_client::grpc::outcome;
+use quorate_core::error::Error;
 use quorate_member::client::Outcome;
+use quorate_member::status::Reason;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -89,7 +91,7 @@ pub(crate) async fn current_header(client: &Client, limit: Duration) -> Result<R
     let read = async {
         match client.range(RangeRequest { key: "health".into(), count_only: true, ..RangeRequest::default() }).await {
             // A learner serves snapshots, but makes linearizable reads only for its health check.
-            Err(status) if status.message().ends_with("rpc not supported for learner") => {
+            Err(status) if Reason::within(status.message()) == Error::NotSupportedForLearner => {
                 let config = client.config();
                 web::get(config, &config.endpoints[0], "/health?exclude=NOSPACE")
                     .await

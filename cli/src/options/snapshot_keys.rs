@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_api::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use quorate_api::mvccpb::KeyValue;
+use quorate_core::error::Error;
 use quorate_core::store::History as _;
 use quorate_core::{LogIndex, Revision, Term};
 use quorate_etcd::snapshot::EtcdFile;
@@ -120,7 +121,7 @@ impl Snapshot {
     /// Answers `request` as a server does.
     pub(crate) fn range(args: &Args, request: &RangeRequest) -> Result<RangeResponse> {
         if request.key.is_empty() {
-            return Err(Failure::error("etcdserver: key is not provided"));
+            return Err(Failure::error(Error::EmptyKey));
         }
         let snapshot = Self::open(args, (request.key.clone(), request.range_end.clone()), request.revision)?;
         let is_within = |revision, min, max| revision >= min && (max == 0 || revision <= max);

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::{self as pb, StatusResponse};
+use quorate_core::error::Error;
+use quorate_member::status::Reason;
 
 use crate::Page;
 use crate::cause::{Cause, Problem, SHORT_OF_DISK, SHORT_OF_MEMORY};
@@ -198,7 +200,7 @@ pub fn memory_shortage(status: &StatusResponse) -> Option<&String> {
 
 /// Describes the errors in a member's status, apart from alarms, a missing leader and [`Cluster::write_failure`].
 pub fn own_errors(status: &StatusResponse) -> impl Iterator<Item = Cause> {
-    let errors = status.errors.iter().filter(|error| !error.contains("alarm:") && *error != "etcdserver: no leader");
+    let errors = status.errors.iter().filter(|error| !error.contains("alarm:") && Reason::of(error) != Error::NoLeader);
     errors.filter(|error| Cause::of_cluster_error(error).is_none()).map(|error| Cause::of_own_error(error))
 }
 

@@ -18,8 +18,9 @@ mod tests;
 use std::time::Duration;
 
 pub use self::balancer::{Action, Balancer, Link, Mode, PROBE_TIMEOUT, Report, probe_request};
-pub use self::call::{Call, Kind, Outcome, UNREACHABLE};
+pub use self::call::{Call, Kind, Outcome, is_not_executed, may_pass};
 pub use self::lease::Lease;
+pub use crate::status::UNREACHABLE;
 
 /// The pause after this many earlier failures in a row. It doubles from 10 ms to 640 ms.
 #[must_use]

@@ -16,7 +16,7 @@ use quorate_core::error::Error;
 pub use self::election::Campaign;
 pub use self::lock::Lock;
 pub use self::observe::Observe;
-use crate::status::{Code, Status};
+use crate::status::{Code, Reason, Status, is_etcd_error};
 
 /// A call that a recipe makes with its client's credentials.
 #[derive(Clone, Debug, PartialEq)]
@@ -83,9 +83,8 @@ pub trait Recipe {
 /// which keeps only the message. Errors caused by a stop keep their code, because clients fail over only after
 /// `Unavailable`.
 fn without_code(status: Status) -> Status {
-    let keeps_code =
-        [Error::TimeoutWaitApplied, Error::Stopped].iter().any(|error| status.message == error.to_string());
-    let known = status.message.starts_with("etcdserver: ") && !keeps_code;
+    let keeps_code = matches!(Reason::of(&status.message), Reason::Error(Error::TimeoutWaitApplied | Error::Stopped));
+    let known = is_etcd_error(&status.message) && !keeps_code;
     if known { Status::new(Code::Unknown, status.message) } else { status }
 }
 

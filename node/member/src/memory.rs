@@ -17,6 +17,7 @@ use quorate_core::store::View;
 
 pub use self::holdings::{Hold, Holdings};
 pub use self::leases::LeaseOwners;
+pub use crate::status::SHORT_OF_MEMORY as REFUSAL;
 use crate::status::{Code, Status};
 
 /// The share of the memory that can be in use before anything is refused.
@@ -89,9 +90,6 @@ pub enum Kind {
 
 /// A number for each [`Kind`].
 pub type Counts = [u64; 4];
-
-/// The start of the message of every refusal.
-pub const REFUSAL: &str = "this member is short of memory";
 
 /// Returns the error for a `client` that already holds `count` of `kind`.
 fn refusal(client: &str, kind: Kind, count: u64) -> Status {

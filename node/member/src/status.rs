@@ -2,8 +2,13 @@
 
 #[cfg(feature = "grpc")]
 mod grpc;
+mod reason;
 
+use quorate_core::Revision;
 use quorate_core::error::Error;
+
+pub(crate) use self::reason::{ACCESS_ENDED, BACKUP_DENIED};
+pub use self::reason::{COMPACTED, PREFIX_QUOTA, Reason, SHORT_OF_MEMORY, UNREACHABLE, is_etcd_error, is_go_string};
 
 /// A gRPC status code. The numbers are gRPC's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,74 +95,44 @@ impl From<Error> for Status {
     }
 }
 
-/// The gRPC code etcd answers for `error`.
-#[must_use]
-pub fn code(error: &Error) -> Code {
-    match error {
-        Error::EmptyKey
-        | Error::KeyNotFound
-        | Error::ValueProvided
-        | Error::LeaseProvided
-        | Error::TooManyOps
-        | Error::DuplicateKey
-        | Error::InvalidSortOption
-        | Error::RequestTooLarge
-        | Error::WrongDowngradeVersionFormat
-        | Error::InvalidDowngradeTargetVersion
-        | Error::UserEmpty
-        | Error::RoleEmpty
-        | Error::PermissionNotGiven
-        | Error::AuthFailed
-        | Error::InvalidAuthManagement
-        | Error::AuthOldRevision
-        | Error::BadMemberUrls => Code::InvalidArgument,
-        Error::Compacted { .. } | Error::FutureRevision | Error::LeaseTtlTooLarge => Code::OutOfRange,
-        Error::NoSpace => Code::ResourceExhausted,
-        Error::LeaseNotFound | Error::MemberNotFound => Code::NotFound,
-        Error::LeaseExists
-        | Error::DowngradeInProcess
-        | Error::NotLeader
-        | Error::NotSupportedForLearner
-        | Error::BadLeaderTransferee
-        | Error::UserNotFound
-        | Error::UserExists
-        | Error::RoleNotFound
-        | Error::RoleExists
-        | Error::RoleNotGranted
-        | Error::PermissionNotGranted
-        | Error::AuthNotEnabled
-        | Error::RootUserNotExist
-        | Error::RootRoleNotExist
-        | Error::MemberExists
-        | Error::PeerUrlExists
-        | Error::MemberNotLearner
-        | Error::LearnerNotReady
-        | Error::TooManyLearners
-        | Error::FeatureLevelTooLow => Code::FailedPrecondition,
-        Error::PermissionDenied => Code::PermissionDenied,
-        Error::InvalidAuthToken => Code::Unauthenticated,
-        Error::NoLeader
-        | Error::LeaderChanged
-        | Error::Stopped
-        | Error::Timeout
-        | Error::TimeoutLeaderFailed
-        | Error::TimeoutConnectionLost
-        | Error::TimeoutWaitApplied
-        | Error::Unhealthy
-        | Error::AwaitsRestore
-        | Error::PausedForRestore => Code::Unavailable,
-        Error::Corrupt => Code::DataLoss,
-        // etcd has better codes for these, but they never reach the wire; for users without password it has none.
-        Error::TooManyRequests | Error::TimeoutLeaderTransfer | Error::NoPasswordUser | Error::NotEnoughStarted => {
-            Code::Unknown
+/// Defines [`code`] and `ERRORS` from one table, so that the compiler checks both for a missing variant.
+macro_rules! codes {
+    ($($code:ident: $($error:ident $({ $($fields:tt)* })?),+;)+) => {
+        /// The gRPC code etcd answers for `error`.
+        #[must_use]
+        pub fn code(error: &Error) -> Code {
+            match error {
+                $($(Error::$error { .. })|+ => Code::$code,)+
+            }
         }
-    }
+
+        /// Every variant of [`Error`].
+        const ERRORS: &[Error] = &[$($(Error::$error $({ $($fields)* })?,)+)+];
+    };
+}
+
+codes! {
+    InvalidArgument: EmptyKey, KeyNotFound, ValueProvided, LeaseProvided, TooManyOps, DuplicateKey,
+        InvalidSortOption, RequestTooLarge, WrongDowngradeVersionFormat, InvalidDowngradeTargetVersion, UserEmpty,
+        RoleEmpty, PermissionNotGiven, AuthFailed, InvalidAuthManagement, AuthOldRevision, BadMemberUrls;
+    OutOfRange: Compacted { oldest: Revision(0) }, FutureRevision, LeaseTtlTooLarge;
+    ResourceExhausted: NoSpace;
+    NotFound: LeaseNotFound, MemberNotFound;
+    FailedPrecondition: LeaseExists, DowngradeInProcess, NotLeader, NotSupportedForLearner, BadLeaderTransferee,
+        UserNotFound, UserExists, RoleNotFound, RoleExists, RoleNotGranted, PermissionNotGranted, AuthNotEnabled,
+        RootUserNotExist, RootRoleNotExist, MemberExists, PeerUrlExists, MemberNotLearner, LearnerNotReady,
+        TooManyLearners, FeatureLevelTooLow;
+    PermissionDenied: PermissionDenied;
+    Unauthenticated: InvalidAuthToken;
+    Unavailable: NoLeader, LeaderChanged, Stopped, Timeout, TimeoutLeaderFailed, TimeoutConnectionLost,
+        TimeoutWaitApplied, Unhealthy, AwaitsRestore, PausedForRestore;
+    DataLoss: Corrupt;
+    // etcd has better codes for these, but they never reach the wire; for users without password it has none.
+    Unknown: TooManyRequests, TimeoutLeaderTransfer, NoPasswordUser, NotEnoughStarted;
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::Revision;
-
     use super::*;
 
     /// Every variant with its code and text, written down a second time to find a mistake in either place.
@@ -238,8 +213,6 @@ mod tests {
 
     #[test]
     fn the_golden_table_lists_every_variant() {
-        // The declaration is the list of variants; a new one without a golden row fails here.
-        let declared = include_str!("../../../core/src/error.rs").matches("#[error(").count();
-        assert_eq!(declared, GOLDEN.len());
+        assert_eq!(ERRORS.len(), GOLDEN.len());
     }
 }

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb::{HashKvRequest, HashKvResponse, ResponseHeader, StatusRequest};
+use quorate_core::error::Error;
+use quorate_member::status::Reason;
 use tonic::Status;
 
 use crate::client::Client;
@@ -70,7 +72,7 @@ async fn ask_all<T, F>(voters: &[Voter<'_>], call: impl Fn(Arc<Client>) -> F) ->
 where
     F: Future<Output = Result<T, Status>>,
 {
-    let explain = |name: &str, status: &Status| match status.message().ends_with("permission denied") {
+    let explain = |name: &str, status: &Status| match Reason::within(status.message()) == Error::PermissionDenied {
         true => HashError::PermissionDenied,
         false => HashError::Call { member: name.to_owned(), message: status_text(status) },
     };

@@ -1,7 +1,7 @@
 //! Why a step of `reclaim` has not succeeded.
 
-use quorate_member::memory::REFUSAL;
-use quorate_member::service::overrun;
+use quorate_core::error::Error;
+use quorate_member::status::Reason;
 use tonic::Status;
 
 use crate::cause::{DISK_SPACE, MEMORY};
@@ -68,14 +68,15 @@ impl Obstacle {
 
     /// Describes the failure of a call, with which `member` was asked to do `what`.
     pub(super) fn of_call(member: &Member, what: &str, status: &Status) -> Self {
-        let is_limit = ["database space exceeded", REFUSAL].iter().any(|text| status.message().contains(text));
+        let is_limit =
+            matches!(Reason::within(status.message()), Reason::Error(Error::NoSpace) | Reason::ShortOfMemory);
         let text = format!("{} did not {what}: {}", member.label(), status_text(status));
         Self { text, may_pass: is_limit || may_pass(status), is_limit: is_limit || exceeds_prefix_quota(status) }
     }
 }
 
 pub(super) fn exceeds_prefix_quota(status: &Status) -> bool {
-    status.message().starts_with(overrun::REFUSAL)
+    Reason::of(status.message()) == Reason::PrefixQuota
 }
 
 impl From<Failure> for Obstacle {

@@ -12,6 +12,7 @@ use quorate_api::etcdserverpb::{
 };
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::service::usage::SUMMARY;
+use quorate_member::status::{COMPACTED, Reason};
 use tonic::{Code, Status};
 
 use super::connection::{connect, reaches};
@@ -184,7 +185,7 @@ impl Steps {
     async fn compact_at(&self, member: &Member, answer: &Answer, revision: i64) -> Attempted<()> {
         let _progress = Progress::endless("compacting the history");
         match self.patient(member, answer).await?.compact(CompactionRequest { revision, physical: true }).await {
-            Err(status) if !status.message().ends_with("required revision has been compacted") => {
+            Err(status) if Reason::within(status.message()) != COMPACTED => {
                 Err(Obstacle::of_call(member, "finish the compaction", &status))
             }
             _ => Ok(()),

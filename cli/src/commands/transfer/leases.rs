@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use quorate_api::etcdserverpb::LeaseGrantRequest;
+use quorate_core::error::Error;
+use quorate_member::status::Reason;
 use tonic::Status;
 
 use super::Entry;
@@ -92,7 +94,7 @@ impl Leases {
         let grant = |(id, ttl)| async move {
             if !self.is_dry_run
                 && let Err(status) = client.lease_grant(LeaseGrantRequest { ttl, id }).await
-                && !status.message().ends_with("lease already exists")
+                && Reason::within(status.message()) != Error::LeaseExists
             {
                 return Err(status);
             }

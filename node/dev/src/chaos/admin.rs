@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorate_core::error::Error;
+use quorate_member::status::{COMPACTED, Reason};
 use serde_json::{Value, json};
 
 use super::poll;
@@ -57,7 +59,7 @@ impl<'a> Admin<'a> {
     pub(super) async fn connect(cluster: &'a Cluster, member: usize) -> io::Result<Self> {
         let mut admin = Self { cluster, member, token: None };
         match admin.revision().await {
-            Err(error) if error.to_string().contains("user name is empty") => {}
+            Err(error) if reason(&error) == Error::UserEmpty => {}
             result => return result.map(|_| admin),
         }
         let [user, password] = ["ETCDCTL_USER", "ETCDCTL_PASSWORD"].map(|name| std::env::var(name).unwrap_or_default());
@@ -84,7 +86,7 @@ impl<'a> Admin<'a> {
     /// Compacts the history at `revision`, unless that has happened already.
     pub(super) async fn compact(&self, revision: i64) -> io::Result<()> {
         match self.call("kv/compaction", json!({ "revision": revision })).await {
-            Err(error) if error.to_string().contains("has been compacted") => Ok(()),
+            Err(error) if reason(&error) == COMPACTED => Ok(()),
             result => result.map(drop),
         }
     }
@@ -144,6 +146,11 @@ impl<'a> Admin<'a> {
             }
         }
     }
+}
+
+/// Classifies the member's message, which is the whole text of the error for a refused call.
+fn reason(error: &io::Error) -> Reason {
+    Reason::of(&error.to_string())
 }
 
 /// Reads a 64-bit field. The gateway writes it as a string, and omits it if it is zero.

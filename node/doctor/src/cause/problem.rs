@@ -1,5 +1,8 @@
 //! The known reasons why an endpoint cannot be used, how errors map to them, and the advice for each.
 
+use quorate_core::error::Error;
+use quorate_member::status::Reason;
+
 use super::{Cause, DISK_SPACE, SHORT_OF_DISK, SHORT_OF_MEMORY};
 use crate::{kind, runbook};
 
@@ -43,18 +46,6 @@ pub enum Problem {
     InvalidToken,
 }
 
-/// Fragments of gRPC status messages. etcd's protocol distinguishes these errors only by their text, and tonic reports
-/// an HTTP status only as text.
-const REPLIES: &[(&[&str], Problem)] = &[
-    (&["user name is empty"], Problem::LoginRequired),
-    (&["invalid user ID or password"], Problem::WrongPassword),
-    (&["etcdserver: permission denied"], Problem::PermissionDenied),
-    (&["invalid auth token"], Problem::InvalidToken),
-    (&["etcdserver: no leader"], Problem::NoLeader),
-    (&["404 Not Found", "HTTP status code 404"], Problem::NotClientPort),
-    (&["timed out", "deadline", "Timeout expired"], Problem::TimedOut),
-];
-
 /// Fragments of the errors in a member's status that describe the whole cluster.
 const WRITE_FAILURES: &[(&[&str], Problem)] = &[
     (&["writes do not commit"], Problem::NoCommit),
@@ -66,7 +57,19 @@ const WRITE_FAILURES: &[(&[&str], Problem)] = &[
 impl Problem {
     /// Classifies the message of a gRPC status.
     pub fn of_reply(message: &str) -> Option<Self> {
-        Self::find(REPLIES, message)
+        Some(match Reason::within(message) {
+            Reason::Error(Error::UserEmpty) => Self::LoginRequired,
+            Reason::Error(Error::AuthFailed) => Self::WrongPassword,
+            Reason::Error(Error::PermissionDenied) => Self::PermissionDenied,
+            Reason::Error(Error::InvalidAuthToken) => Self::InvalidToken,
+            Reason::Error(Error::NoLeader) => Self::NoLeader,
+            Reason::Error(
+                Error::Timeout | Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost | Error::TimeoutWaitApplied,
+            )
+            | Reason::Expired => Self::TimedOut,
+            Reason::NotGrpc => Self::NotClientPort,
+            _ => return None,
+        })
     }
 
     /// Classifies a member's report that the cluster's writes fail.

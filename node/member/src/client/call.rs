@@ -5,14 +5,9 @@ use std::time::Duration;
 use quorate_core::Instant;
 use quorate_core::error::Error;
 use quorate_core::reach;
-use quorate_core::restore::PAUSED;
 
 use super::backoff;
-use crate::status::Code;
-
-/// The message with which a proxy reports that it has not sent a request to any member. etcd's clients also repeat a
-/// write after this error.
-pub const UNREACHABLE: &str = "there is no connection available";
+use crate::status::{Code, Reason, is_etcd_error};
 
 /// How long a repeatable call waits for a current endpoint. It may not need a quorum, and it can still move later.
 const READ_SEARCH: Duration = Duration::from_millis(500);
@@ -62,16 +57,31 @@ impl Outcome {
     /// Classifies the status of a request that was sent.
     #[must_use]
     pub fn of_status(code: Code, message: &str) -> Self {
-        // The code of a learner's refusal depends on etcd's version.
-        if message == UNREACHABLE || message == Error::NotSupportedForLearner.to_string() {
-            Self::NotExecuted
-        } else if message == PAUSED {
-            Self::Paused
-        } else if code == Code::Unavailable {
-            Self::Unknown
-        } else {
-            Self::Rejected
+        match Reason::of(message) {
+            // The code of a learner's refusal depends on etcd's version.
+            Reason::Unreachable | Reason::Error(Error::NotSupportedForLearner) => Self::NotExecuted,
+            Reason::Error(Error::PausedForRestore) => Self::Paused,
+            _ if code == Code::Unavailable => Self::Unknown,
+            _ => Self::Rejected,
         }
+    }
+}
+
+/// Whether a call that failed with this status may succeed later on the same endpoint.
+#[must_use]
+pub fn may_pass(code: Code, message: &str) -> bool {
+    let is_cut = matches!(code, Code::DeadlineExceeded | Code::Cancelled | Code::Unknown) && !is_etcd_error(message);
+    is_cut || is_not_executed(code, message) || Outcome::of_status(code, message) == Outcome::Unknown
+}
+
+/// Whether a write that failed with this status has had no effect, and may succeed later on the same endpoint.
+#[must_use]
+pub fn is_not_executed(code: Code, message: &str) -> bool {
+    match Outcome::of_status(code, message) {
+        // A learner keeps refusing.
+        Outcome::NotExecuted => code != Code::FailedPrecondition,
+        Outcome::Paused => true,
+        Outcome::Unknown | Outcome::Rejected => Reason::of(message) == Error::TooManyRequests,
     }
 }
 

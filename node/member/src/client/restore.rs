@@ -25,8 +25,8 @@ use quorate_core::restore::{CHUNK_BYTES, Chunk, PAUSE_TIMEOUT, Size, WINDOW};
 use quorate_core::{Instant, Revision};
 
 pub use self::io::{Action, Ending, Error, Pause, Plan, Request, Step};
-use super::{Outcome, backoff};
-use crate::status::{Code, Status};
+use super::{Outcome, backoff, may_pass};
+use crate::status::Status;
 
 /// No chunk is sent that lies this far after the first unacknowledged one.
 const CHUNKS_IN_FLIGHT: u64 = 4;
@@ -185,7 +185,7 @@ impl Restore {
         let Some(mut call) = self.calls.remove(&step) else { return };
         match answer {
             Ok(reply) => self.replied(now, step, reply),
-            Err(status) if may_pass(&status) && now < call.began + self.plan.call_timeout => {
+            Err(status) if is_repeated(&status) && now < call.began + self.plan.call_timeout => {
                 call.due = Some(now + backoff(call.failures));
                 call.failures += 1;
                 self.calls.insert(step, call);
@@ -329,8 +329,7 @@ impl Restore {
     }
 }
 
-/// Whether a call that has failed with `status` may succeed if it is repeated.
-fn may_pass(status: &Status) -> bool {
-    matches!(status.code, Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
-        || Outcome::of_status(status.code, &status.message) != Outcome::Rejected
+/// Whether a call that has failed with `status` is repeated. After a learner's refusal, the next attempt may reach a voter.
+fn is_repeated(status: &Status) -> bool {
+    may_pass(status.code, &status.message) || Outcome::of_status(status.code, &status.message) == Outcome::NotExecuted
 }

@@ -5,7 +5,7 @@ use quorate_core::error::Error;
 
 use super::*;
 use crate::rpc::Rpc;
-use crate::status::Status;
+use crate::status::{Code, Status};
 
 const MILLI: Duration = Duration::from_millis(1);
 
@@ -181,5 +181,21 @@ fn a_holder_renews_early_and_ends_before_its_lease_can_expire() {
     {
         let lease = Lease::new(at(0), ttl);
         assert_eq!([lease.due(), lease.stop_at(), lease.lost_at()], times.map(at), "{ttl}");
+    }
+}
+
+#[test]
+fn only_a_passing_failure_is_worth_another_call() {
+    for (status, expected) in [
+        (Status::new(Code::Unavailable, UNREACHABLE), (true, true)),
+        (Error::PausedForRestore.into(), (true, true)),
+        (Error::TooManyRequests.into(), (true, true)),
+        (Error::Timeout.into(), (true, false)),
+        (Status::new(Code::Cancelled, "stream reset"), (true, false)),
+        (Error::NotEnoughStarted.into(), (false, false)),
+        (Error::NotSupportedForLearner.into(), (false, false)),
+    ] {
+        let Status { code, message, .. } = &status;
+        assert_eq!((may_pass(*code, message), is_not_executed(*code, message)), expected, "{status}");
     }
 }

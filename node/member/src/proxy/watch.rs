@@ -34,7 +34,7 @@ use self::timers::{Timer, Timers};
 use super::Token;
 use super::namespace::Namespace;
 use crate::service::watch::WatchReply;
-use crate::status::{Code, Status};
+use crate::status::{Code, Status, is_go_string};
 
 /// The watch ID of replies that concern a whole stream.
 const WHOLE_STREAM: i64 = -1;
@@ -342,7 +342,7 @@ fn is_permanent(status: &Status) -> bool {
 
 /// Whether a member refused a watcher only because it could not reach the leader to check the client's permissions.
 fn is_undecided(response: &pb::WatchResponse) -> bool {
-    response.canceled && response.cancel_reason.starts_with(&Status::new(Code::Unavailable, "").to_go_string())
+    response.canceled && is_go_string(&response.cancel_reason, Code::Unavailable)
 }
 
 #[cfg(test)]

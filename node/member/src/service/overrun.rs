@@ -12,10 +12,8 @@ use quorate_core::quota::{Group, HISTORY_FACTOR, Rule};
 use quorate_core::store::{GroupSize, Growth, View};
 
 use super::Method as _;
+pub use crate::status::PREFIX_QUOTA as REFUSAL;
 use crate::status::{Code, Status};
-
-/// The beginning of a refusal's text.
-pub const REFUSAL: &str = "prefix quota exceeded";
 
 /// Kubernetes writes a revision to this key before it compacts up to that revision, and skips the compaction if the write fails.
 pub(crate) const COMPACTOR_KEY: &str = "compact_rev_key";

@@ -16,7 +16,7 @@ use quorate_core::watch::{Create, Delivered, Input, Response};
 use quorate_core::{Blob, Revision, StreamId, Term, WatchId};
 
 pub use self::stream::Encode;
-pub use self::stream::{ACCESS_ENDED, REPLIES_AHEAD, Stream};
+pub use self::stream::{REPLIES_AHEAD, Stream};
 use crate::status::Status;
 use crate::wire::Responder;
 

@@ -5,12 +5,7 @@ use quorate_core::store::View;
 use quorate_core::v2::User;
 
 use super::Credentials;
-use crate::status::{Code, Status};
-
-/// The error for a caller who may not read the v2 data. The call is refused instead of leaving that data out, because an
-/// incomplete backup would go unnoticed until it is restored.
-pub const BACKUP_DENIED: &str = "the snapshot contains data that v2 authentication \
-    protects; pass a v2 user with the role root to `quoratectl snapshot save --user`, or enable v3 authentication";
+use crate::status::{BACKUP_DENIED, Code, Status};
 
 /// A comparison that must succeed before a snapshot is sent.
 #[derive(Debug)]
@@ -21,7 +16,7 @@ pub struct PasswordCheck {
     pub hash: String,
 }
 
-/// Returns the status with the text [`BACKUP_DENIED`].
+/// Returns the status for a caller who may not read the v2 data.
 #[must_use]
 pub fn backup_denied() -> Status {
     Status::new(Code::PermissionDenied, BACKUP_DENIED)

@@ -1,4 +1,5 @@
 use super::*;
+use crate::status::Code;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PLAN: Plan = Plan {

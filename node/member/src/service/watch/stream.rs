@@ -23,13 +23,10 @@ use quorate_core::{Revision, StreamId, Term, WatchId};
 use super::events::{Envelope, append_part};
 use super::{Encoder, WatchReply, input};
 use crate::service::grant::Grant;
-use crate::status::{Code, Status};
+use crate::status::{ACCESS_ENDED, Code, Status};
 
 /// At most about this many replies are encoded before the connection has taken them.
 pub const REPLIES_AHEAD: usize = 16;
-
-/// The beginning of the status of a stream whose client has lost its access.
-pub const ACCESS_ENDED: &str = "users or roles have changed, and the watch must be authorized again";
 
 /// No request is read while this many replies are waiting. The hub always answers requests, so a client that sends them
 /// without reading could otherwise exhaust the member's memory.

@@ -13,6 +13,8 @@ use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::mvccpb::KeyValue;
 use quorate_core::NodeId;
+use quorate_core::error::Error;
+use quorate_member::status::Reason;
 use quorate_member::url::Url;
 use quorate_system::service_manager;
 use quorate_tls::{Connector, Files, Options, TlsError, Trust};
@@ -182,7 +184,7 @@ impl Registry {
         let Some((name, password)) = self.user.clone() else { return Ok(None) };
         match AuthClient::new(channel).authenticate(pb::AuthenticateRequest { name, password }).await {
             Ok(response) => Ok(Some(response.into_inner().token)),
-            Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
+            Err(status) if Reason::of(status.message()) == Error::AuthNotEnabled => Ok(None),
             Err(status) => Err(status),
         }
     }

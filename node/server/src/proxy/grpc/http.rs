@@ -10,7 +10,9 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::error::Error;
 use quorate_member::proxy::watch::{Connect, NEVER};
+use quorate_member::status::Reason;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -73,7 +75,7 @@ impl Proxy {
 }
 
 fn is_refused(status: &Status) -> bool {
-    status.code() == Code::PermissionDenied || status.message() == "etcdserver: user name is empty"
+    status.code() == Code::PermissionDenied || Reason::of(status.message()) == Error::UserEmpty
 }
 
 async fn health(State(proxy): State<Arc<Proxy>>) -> Response {

@@ -12,6 +12,7 @@ use futures_util::StreamExt as _;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_client::grpc::outcome;
+use quorate_core::error::Error;
 use quorate_member::client::{Kind, Outcome};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -126,7 +127,7 @@ impl Proxy {
             let (proxy, metadata) = (Arc::clone(self), metadata.clone());
             task::spawn(async move { proxy.keep_alive_for_all(&metadata, key).await });
         }
-        answer.await.map_err(|_| Status::unavailable("etcdserver: server stopped"))?
+        answer.await.map_err(|_| Status::unavailable(Error::Stopped.to_string()))?
     }
 
     /// Sends keep-alives while clients are waiting. Each client gets the answer to a request sent after its own

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use quorate_client::{Boxed, Pool, Transport, grpc};
 use quorate_core::error::Error;
 use quorate_member::client::{Call, Kind, Mode, Report, UNREACHABLE};
+use quorate_member::status::Reason;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -149,7 +150,7 @@ impl Upstream {
                 Err(status) => status,
             };
             // A client that requires a leader has asked not to wait, and a learner that is the only endpoint keeps refusing.
-            let is_final = status.message() == Error::NoLeader.to_string()
+            let is_final = Reason::of(status.message()) == Error::NoLeader
                 || status.code() != Code::Unavailable && self.current().0.urls.len() == 1;
             match call.failed(grpc::outcome(&status)) {
                 Some(pause) if !is_final && began.elapsed() < RETRY_TIME => sleep(pause).await,

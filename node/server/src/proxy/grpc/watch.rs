@@ -11,11 +11,12 @@ use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_client::grpc::outcome;
 use quorate_core::Instant;
+use quorate_core::error::Error;
 use quorate_member::client::{Call, Kind, Outcome};
 use quorate_member::proxy::cache::Change;
 use quorate_member::proxy::watch::{ClientId, Config, Connect, Input, Output, Savings, UpstreamId, Watches, cost};
-use quorate_member::service::watch::{ACCESS_ENDED, WatchReply};
-use quorate_member::status;
+use quorate_member::service::watch::WatchReply;
+use quorate_member::status::{self, Reason};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
@@ -228,7 +229,7 @@ impl Proxy {
         };
         let status: Status = read.await.err().unwrap_or_else(|| Status::unavailable("the member closed the stream"));
         // The leader monitor has no token, so its access ends when authentication is enabled.
-        if status.message().starts_with(ACCESS_ENDED) || outcome(&status) == Outcome::Paused {
+        if Reason::of(status.message()) == Reason::AccessEnded || outcome(&status) == Outcome::Paused {
             self.cache().changed(self.now(), &Change::Permissions, None);
         }
         self.step(Input::Ended(id, status::Status::new(status.code().into(), status.message())));
@@ -243,7 +244,7 @@ impl Proxy {
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut request = tonic::Request::new(tokio_stream::once(create).chain(ReceiverStream::new(more)));
         if let Some(token) = token {
-            let invalid = |_| Status::unauthenticated("etcdserver: invalid auth token");
+            let invalid = |_| Status::unauthenticated(Error::InvalidAuthToken.to_string());
             request.metadata_mut().insert("token", MetadataValue::try_from(token.as_bytes()).map_err(invalid)?);
         }
         if requires_leader {
