@@ -8,16 +8,16 @@ use std::convert::Infallible;
 use std::sync::Once;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 pub use quorate_doctor::Cause;
 use quorate_doctor::cause::Problem;
 pub(crate) use quorate_doctor::cause::{DISK_SPACE, MEMORY};
 use quorate_tls::{Connector, Files, Options, Trust};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub(crate) use self::classify::of_failed_call;
-pub(crate) use self::waiting::why_no_reply;
 use self::waiting::{INQUIRY_TIMEOUT, for_inquiry, why_no_handshake, why_out_of_service, without_tls};
+pub(crate) use self::waiting::{why_no_reply, why_unhealthy};
 use crate::client_config::Config;
 use crate::connection::{Channel, ConnectError, Pings};
 use crate::terminal;
@@ -97,24 +97,14 @@ async fn speaks_tls(config: &Config, endpoint: &str) -> bool {
     }
 }
 
-/// Probes all endpoints concurrently. Returns the unusable endpoints in sorted order, each with its diagnosis.
-pub(crate) async fn probe_all(config: &Config) -> Vec<(String, Cause)> {
-    let mut probes = JoinSet::new();
-    for endpoint in config.endpoints.clone() {
-        let config = config.clone();
-        probes.spawn(async move { probe(&config, &endpoint).await.err().map(|cause| (endpoint, cause)) });
-    }
-    let mut found: Vec<_> = probes.join_all().await.into_iter().flatten().collect();
-    found.sort_by(|(a, _), (b, _)| a.cmp(b));
-    found
-}
-
 /// Returns the diagnoses of all endpoints as one line, or `None` if at least one endpoint is usable.
 pub(crate) async fn why_none(config: &Config) -> Option<String> {
-    let causes = probe_all(config).await;
-    let causes = Some(causes).filter(|causes| causes.len() == config.endpoints.len())?;
-    let texts: Vec<String> = causes.iter().map(|(endpoint, cause)| format!("{endpoint} {cause}")).collect();
-    Some(texts.join("; "))
+    let probes = config
+        .endpoints
+        .iter()
+        .map(|endpoint| async move { probe(config, endpoint).await.err().map(|cause| format!("{endpoint} {cause}")) });
+    let texts: Option<Vec<String>> = join_all(probes).await.into_iter().collect();
+    Some(texts?.join("; "))
 }
 
 /// Calls `tell` with a diagnosis if no endpoint is usable after one second, but only once per process. The future never

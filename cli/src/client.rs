@@ -6,6 +6,7 @@ mod dialler;
 mod discovery;
 mod overlap;
 mod pieces;
+mod timeout;
 
 use std::fmt;
 use std::future::Future;
@@ -30,13 +31,15 @@ use self::dialler::Dialler;
 pub(crate) use self::discovery::Refusal;
 use self::discovery::Scope;
 pub(crate) use self::overlap::overlapping;
+use self::timeout::Awaiting;
+pub(crate) use self::timeout::TimedOut;
 use crate::cause::tell_why_waiting;
 pub use crate::client_config::Config;
 pub(crate) use crate::client_config::{address, uses_tls};
 use crate::connection::Channel;
-use crate::failure::{Failure, NOT_AUTHENTICATED, rpc_error};
+use crate::failure::{Failure, login_failed, rpc_error};
 use crate::json::Object;
-use crate::progress;
+use crate::{progress, terminal};
 
 /// The maximum number of times that a call is retried after a new login.
 pub(crate) const REFUSALS_MAX: u32 = 10;
@@ -55,7 +58,7 @@ pub struct NoEndpoints;
 
 impl From<NoEndpoints> for Failure {
     fn from(error: NoEndpoints) -> Self {
-        Self::bad_connection(error.to_string())
+        Self::bad_connection(error)
     }
 }
 
@@ -216,7 +219,7 @@ impl Client {
                 Err(status) => status,
             };
             if login.failed(self.outcome(&status)).is_none() {
-                return Err(not_authenticated(status));
+                return Err(login_failed(status));
             }
             progress.retry(&attempt, Outcome::NotExecuted, status).await?;
         }
@@ -336,7 +339,7 @@ impl Client {
             }
         };
         let result = timeout(self.config.command_timeout.unwrap_or(Duration::MAX), attempts).await;
-        (progress.call.failures(), result.unwrap_or_else(|_| Err(self.timed_out(progress))))
+        (progress.call.failures(), result.unwrap_or_else(|_| Err(self.give_up(kind, progress))))
     }
 
     /// Whether `error` means that the server refused the caller without executing the request, and may accept the caller
@@ -359,31 +362,26 @@ impl Client {
     }
 
     /// The error for a call that timed out. It is marked as unsent if no attempt was in flight.
-    fn timed_out(&self, Progress { last_error, unanswered, .. }: Progress) -> Status {
-        let caused_by = |text: String, source: Arc<dyn std::error::Error + Send + Sync>| {
-            let mut status = Status::deadline_exceeded(format!("latest balancer error: {text}"));
-            status.set_source(source);
-            status
+    fn give_up(&self, kind: Kind, Progress { last_error, unanswered, .. }: Progress) -> Status {
+        let awaiting = match unanswered {
+            None => Awaiting::Endpoint,
+            Some(_) if kind == Kind::Write => Awaiting::Write,
+            Some(_) => Awaiting::Read,
         };
-        let dial_error = self.dialler.last_error().clone().filter(|_| unanswered.is_none());
-        let status = match (dial_error, last_error) {
-            (Some(error), _) => caused_by(error.to_string(), error),
-            (None, Some(status)) => caused_by(rpc_error(&status), Arc::new(status)),
-            (None, None) => Status::deadline_exceeded("context deadline exceeded"),
-        };
+        let status = self.timeout_status(awaiting, last_error);
         match unanswered {
             Some(attempt) => {
                 attempt.discard();
                 status
             }
-            None if self.config.user.is_some() => not_authenticated(unsent(status)),
+            None if self.config.user.is_some() => login_failed(unsent(status)),
             None => unsent(status),
         }
     }
 
-    /// Logs a failed call on stderr, as etcd's client does.
+    /// Logs a failed call on stderr, as etcd's client does. Under the name quoratectl, that needs `--debug`.
     fn warn(&self, attempt: u32, status: &Status) {
-        if !self.warns {
+        if !self.warns || terminal::is_enabled() && !crate::logging::debug_enabled() {
             return;
         }
         let line = Object::new()
@@ -411,10 +409,4 @@ pub(crate) fn may_pass(status: &Status) -> bool {
 /// Whether a write that failed with `status` has had no effect, and may succeed later.
 pub(crate) fn is_not_executed(status: &Status) -> bool {
     is_unsent(status) || policy::is_not_executed(status.code().into(), status.message())
-}
-
-/// Marks `status` as a failure to log in.
-fn not_authenticated(mut status: Status) -> Status {
-    status.metadata_mut().insert(NOT_AUTHENTICATED, tonic::metadata::MetadataValue::from_static("true"));
-    status
 }

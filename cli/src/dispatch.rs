@@ -8,8 +8,8 @@ mod stray_word;
 use std::collections::BTreeMap;
 
 use crate::commands::{self, completion, put};
-use crate::failure::Failure;
-use crate::flags::{Args, Word};
+use crate::failure::Result;
+use crate::flags::{Args, ParseError, Word};
 use crate::line::find::{self, Found, find};
 use crate::line::target::Target;
 use crate::line::{Context, Program, help};
@@ -18,18 +18,6 @@ use crate::terminal::{self, Colour};
 use crate::tool::Tool;
 use crate::{escape, global, v2};
 use api_version::Route;
-
-/// A failure, with an optional hint for the user.
-struct Failed {
-    failure: Failure,
-    advice: Option<String>,
-}
-
-impl From<Failure> for Failed {
-    fn from(failure: Failure) -> Self {
-        Self { failure, advice: None }
-    }
-}
 
 /// Runs the command line `args` as the program `name`, with the environment variables `vars`. Prints any error to
 /// stderr and returns the exit code.
@@ -44,38 +32,41 @@ pub async fn run(name: &str, args: Vec<Word>, mut vars: BTreeMap<String, String>
     {
         return code;
     }
-    let Err(Failed { failure, advice }) = try_run(program, args, vars).await else { return 0 };
-    if let Some(message) = failure.message {
-        Colour::Red.report("Error:", &quorate_system::secrets::redact(&message));
+    let Err(failure) = try_run(program, args, vars).await else { return 0 };
+    if let Some(message) = &failure.message {
+        Colour::Red.report("Error:", &quorate_system::secrets::redact(message));
     }
-    match advice.as_deref().map(escape::lines) {
-        Some(advice) if terminal::is_read_on(&std::io::stderr()) => Colour::Cyan.report("Hint:", &advice),
-        Some(suggestion) => eprintln!("{suggestion}"),
-        None => {}
+    if terminal::is_read_on(&std::io::stderr()) {
+        failure.hints.iter().for_each(|hint| Colour::Cyan.report("Hint:", &escape::lines(hint.as_str())));
     }
-    failure.code
+    failure.code()
 }
 
-async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String>) -> Result<(), Failed> {
+async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String>) -> Result<()> {
     match raw.split_first() {
         Some((first, words)) if first == b"__complete" => {
-            return Ok(completion::complete(&program, words, &vars, true).await?);
+            return completion::complete(&program, words, &vars, true).await;
         }
         Some((first, words)) if first == b"__completeNoDesc" => {
-            return Ok(completion::complete(&program, words, &vars, false).await?);
+            return completion::complete(&program, words, &vars, false).await;
         }
         _ => {}
     }
-    let (found, rest) = find(&program, raw.clone())
-        .map_err(|failure| Failed { failure, advice: advice::of_unknown_command(&program, &raw) })?;
+    let (found, rest) =
+        find(&program, raw.clone()).map_err(|failure| advice::of_unknown_command(failure, &program, &raw))?;
     let own = if matches!(found, Found::Nothing) { program.own_flags() } else { found.flags(program.tool) };
     let flags = || own.iter().chain(program.global_flags()).chain([&global::HELP_FLAG]);
     let mut args = Args::parse(flags(), &rest).map_err(|error| {
-        let message = error.to_string();
-        let advice = advice::of_flag(flags(), &message);
         let is_put = matches!(found, Found::Command(command) if command.name == "put");
-        let shown = put::hide_value(&error).filter(|_| is_put).unwrap_or(&message);
-        Failed { failure: program.misuse(shown, &found), advice }
+        let shown = match (&error, put::hide_value(&error).filter(|_| is_put)) {
+            (_, Some(hidden)) => hidden.to_owned(),
+            // The rest of such a word may be a password, as in `-uroot:secret`.
+            (ParseError::UnknownShorthand(letter, _), None) if program.tool == Tool::Quoratectl => {
+                format!("unknown shorthand flag: '{letter}'")
+            }
+            _ => error.to_string(),
+        };
+        advice::of_flag(program.misuse(&shown, &found), flags(), &error)
     })?;
     if let (Found::Group(group), Some(typed), false) = (&found, args.positional().first(), args.bool("help")) {
         stray_word::check(&program, group, typed)?;
@@ -83,19 +74,19 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
     // An empty word, or any word after `--`, is not taken for a command.
     if let (Found::Nothing, Some(typed), Tool::Quoratectl) = (&found, args.positional().first(), program.tool) {
         let more = format!("Run '{} --help' for usage.", program.name);
-        return Err(program.refuse(&format!("unknown command {typed:?} for {:?}", program.name), &more).into());
+        return Err(program.refuse(&format!("unknown command {typed:?} for {:?}", program.name), &more));
     }
     let is_context_group = matches!(&found, Found::Group(group) if group.name == "context");
     if is_context_group && args.is_given(global::CONTEXT_FLAG.name) && !args.bool("help") {
         let advice = format!("Did you mean \"{} context use\"?", program.name);
-        return Err(program.refuse("--context does not change the current context", &advice).into());
+        return Err(program.refuse("--context does not change the current context", &advice));
     }
     let command = match found {
         Found::Command(command) if !args.bool("help") => command,
         Found::Nothing if args.is_given("version") && args.bool("version") => {
-            return Ok(commands::help::version(&program)?);
+            return commands::help::version(&program);
         }
-        _ => return Ok(write_stdout(help::text(&program, &found).as_bytes())?),
+        _ => return write_stdout(help::text(&program, &found).as_bytes()),
     };
     find::check_text_arguments(command, args.words())?;
     if program.tool == Tool::Quoratectl {
@@ -109,20 +100,15 @@ async fn try_run(program: Program, raw: Vec<Word>, vars: BTreeMap<String, String
     let mut target = Target::default();
     if program.tool != Tool::Etcdutl {
         let advice = advice::of_conflict(&args, &vars);
-        target =
-            Target::choose(&program, Some(command), &mut args, &vars).map_err(|failure| Failed { failure, advice })?;
+        target = Target::choose(&program, Some(command), &mut args, &vars).map_err(|failure| failure.hint(advice))?;
         if args.bool("debug") {
             crate::logging::enable_debug();
         }
         style.hex = args.bool("hex");
     }
     let format = Format::parse(args.string("write-out"));
-    let format = format.map_err(|failure| Failed { failure, advice: advice::of_format(command) })?;
+    let format = format.map_err(|failure| failure.hint(advice::of_format(command)))?;
     let context = Context { program, command, args, vars, printer: Printer { format, style }, target };
     let Err(failure) = (command.handler)(&context).await else { return Ok(()) };
-    let advice = match &failure.message {
-        Some(message) => advice::of_failure(&context, message).await,
-        None => None,
-    };
-    Err(Failed { failure, advice })
+    Err(advice::explain(&context, failure).await)
 }

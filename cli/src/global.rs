@@ -13,9 +13,8 @@ use crate::client_config::{Config, has_user, is_plain_tcp, redacted};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag, Kind};
 use crate::json::Object;
-use crate::terminal::is_read_on;
 use crate::tool::Tool;
-use crate::{password_command, prompt};
+use crate::{password_command, prompt, terminal};
 
 /// The flags that every command accepts.
 pub(crate) const GLOBAL_FLAGS: &[Flag] = &[
@@ -71,7 +70,8 @@ pub(crate) fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<St
     for (variable, value) in vars.iter().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
         let flag = GLOBAL_FLAGS.iter().chain(of_group).find(|flag| variable_of(flag) == *variable);
         let Some(flag) = flag else {
-            if !OTHER_VARIABLES.contains(&variable.as_str()) {
+            let is_default_api = terminal::is_enabled() && variable == "ETCDCTL_API" && value.trim() == "3";
+            if !is_default_api && !OTHER_VARIABLES.contains(&variable.as_str()) {
                 log(
                     "warn",
                     "unrecognized environment variable",
@@ -80,7 +80,7 @@ pub(crate) fn environment(args: &mut Args, of_group: &[Flag], vars: &BTreeMap<St
             }
             continue;
         };
-        if args.is_given(flag.name) && is_read_on(&std::io::stderr()) {
+        if args.is_given(flag.name) && terminal::is_enabled() {
             let name = flag.name;
             return Err(Failure::error(format!(
                 "both --{name} and {variable} are set: omit the flag, or unset the variable"
@@ -117,7 +117,7 @@ pub(crate) fn variable_of(flag: &Flag) -> String {
 }
 
 fn log(level: &str, text: &str, variable: &str) {
-    if is_read_on(&std::io::stderr()) {
+    if terminal::is_enabled() {
         eprintln!("Warning: {text}: {variable}");
         return;
     }
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn flags_that_cannot_be_satisfied_are_refused() {
         for raw in [&["--cert="][..], &["--cacert", "/no/such"], &["--cert", "f"]] {
-            assert_eq!(config(Tool::Etcdctl, &with(raw, &[]).unwrap()).unwrap_err().code, 128, "{raw:?}");
+            assert_eq!(config(Tool::Etcdctl, &with(raw, &[]).unwrap()).unwrap_err().code(), 128, "{raw:?}");
         }
     }
 

@@ -9,6 +9,6 @@ mod program;
 pub(crate) mod target;
 
 pub use context::Context;
-pub(crate) use context::{authenticated, client_of};
+pub(crate) use context::authenticated;
 pub use definition::Command;
 pub use program::Program;

@@ -22,7 +22,7 @@ mod watch;
 
 use std::collections::BTreeMap;
 
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Kind, Result};
 use crate::line::Program;
 use crate::tool::Tool;
 use client::Client;
@@ -70,10 +70,10 @@ pub(crate) async fn run(
         },
     };
     let Err(failure) = result else { return Some(0) };
-    if let Some(message) = failure.message {
+    if let Some(message) = &failure.message {
         eprintln!("{message}");
     }
-    Some(failure.code)
+    Some(failure.code())
 }
 
 /// Checks the arguments and creates the client. Returns `None` if the server does not serve API v2.
@@ -103,9 +103,9 @@ async fn prepare(
     match synced {
         Err(Error::Disabled) => Ok(None),
         // The line may be meant for v3, so it fails with v3's exit code.
-        Err(error) if works_in_v3 && error.is_unanswered() => Err(Failure { code: 1, ..error.failure() }),
+        Err(error) if works_in_v3 && error.is_unanswered() => Err(Failure { kind: Kind::Error, ..error.failure() }),
         Err(error @ Error::NoEndpoints) => Err(error.failure()),
-        Err(error) if error.is_connection_error() => Err(Failure { code: 2, ..error.failure() }),
+        Err(error) if error.is_connection_error() => Err(Failure { kind: Kind::BadConnection, ..error.failure() }),
         // As in etcdctl, the command is still tried on the given endpoints.
         Ok(()) | Err(_) => Ok(Some((handler, client))),
     }

@@ -59,7 +59,7 @@ pub(crate) async fn post(url: &str, path: &str, limit: Duration) -> Result<(Stat
 /// Why a page cannot be fetched. The strings are the page's path.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
-    #[error("context deadline exceeded")]
+    #[error("{}", crate::failure::timeout_text("the request"))]
     TimedOut,
     #[error(transparent)]
     Address(#[from] AddressError),

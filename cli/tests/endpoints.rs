@@ -47,7 +47,10 @@ fn an_endpoint_that_never_answers_costs_no_call() {
     ] {
         let failed = ctl(&silent.to_string(), &[&["--command-timeout=300ms"], args].concat());
         let error = String::from_utf8_lossy(&failed.stderr).into_owned();
-        assert!(error.ends_with("Error: context deadline exceeded\n"), "{args:?}: {error}");
+        assert!(
+            error.starts_with(&format!("Error: the request to {silent} timed out after 300ms")),
+            "{args:?}: {error}"
+        );
         assert_eq!(failed.status.code(), Some(code), "{args:?}");
     }
 }

@@ -8,6 +8,7 @@
 mod cluster;
 mod completion;
 mod endpoints;
+mod errors;
 mod etcdctl;
 mod mistakes;
 mod offline;

@@ -47,7 +47,7 @@ fn show(out: &mut String, title: &str, response: &impl Show) {
             Ok(bytes) => bytes.utf8_chunks().fold(String::new(), |text, chunk| {
                 text + chunk.valid() + &chunk.invalid().iter().map(|b| format!("<{b:02x}>")).collect::<String>()
             }),
-            Err(failure) => format!("exit {}: {}\n", failure.code, failure.message.as_deref().unwrap_or_default()),
+            Err(failure) => format!("exit {}: {}\n", failure.code(), failure.message.as_deref().unwrap_or_default()),
         };
         let _ = writeln!(out, "== {title}, {name}\n{}", text(&shown));
         if hex != shown {

@@ -1,6 +1,5 @@
 //! Maps the errors of connections and calls to the known problems.
 
-use std::error::Error;
 use std::io;
 
 use quorate_doctor::cause::{Cause, Problem};
@@ -10,6 +9,7 @@ use quorate_tls::{Alert, HandshakeError, Refusal};
 use tonic::{Code, Status};
 
 use crate::connection::{AddressError, ConnectError, NOT_HTTP2};
+use crate::failure::find_source;
 
 /// Diagnoses a failed call.
 pub(crate) fn of_failed_call(status: &Status) -> Cause {
@@ -35,11 +35,9 @@ pub(super) fn of_connection(error: &ConnectError) -> Option<Problem> {
 
 /// Classifies a failed call. For a call that timed out, the error of its latest attempt takes precedence.
 fn of_status(status: &Status) -> Option<Problem> {
-    let of_source = status.source().and_then(|source| match source.downcast_ref::<ConnectError>() {
-        Some(error) => of_connection(error),
-        None => of_status(source.downcast_ref()?),
-    });
-    of_source
+    find_source(status)
+        .and_then(of_connection)
+        .or_else(|| find_source(status).and_then(of_status))
         .or_else(|| Problem::of_reply(status.message()))
         .or_else(|| (status.code() == Code::DeadlineExceeded).then_some(Problem::TimedOut))
 }

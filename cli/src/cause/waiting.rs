@@ -1,7 +1,6 @@
 //! Finds out why an endpoint keeps a connection or a call waiting. A member answers HTTP requests even while it holds back
 //! the gRPC handshake.
 
-use std::error::Error as _;
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -11,6 +10,8 @@ use tower_service::Service as _;
 
 use super::{Cause, Problem, of_failed_call, setup};
 use crate::client_config::Config;
+use crate::connection::ConnectError;
+use crate::failure::find_source;
 use crate::web;
 
 /// The timeout of the requests that explain a failure.
@@ -54,13 +55,20 @@ pub(super) async fn why_no_handshake(config: &Config, endpoint: &str) -> Cause {
 
 /// Diagnoses an endpoint that has completed the handshake, and then let a call time out with `status`.
 pub(crate) async fn why_no_reply(config: &Config, endpoint: &str, status: &Status) -> Cause {
-    let config = &for_inquiry(config);
-    match tokio::join!(health(config, endpoint), setup::fetch(config, endpoint)) {
-        (Some(problem), setup) => setup.explain(problem),
-        (None, _) if status.source().is_some() => of_failed_call(status),
-        (None, _) if config.user.is_some() => Problem::LoginTimedOut.into(),
-        (None, _) => Problem::Hung.into(),
+    let has_failed_attempt = find_source::<ConnectError>(status).is_some() || find_source::<Status>(status).is_some();
+    match why_unhealthy(config, endpoint).await {
+        Some(cause) => cause,
+        None if has_failed_attempt => of_failed_call(status),
+        None if config.user.is_some() => Problem::LoginTimedOut.into(),
+        None => Problem::Hung.into(),
     }
+}
+
+/// Returns the diagnosis for a member that accepts connections, but reports that it cannot serve calls.
+pub(crate) async fn why_unhealthy(config: &Config, endpoint: &str) -> Option<Cause> {
+    let config = &for_inquiry(config);
+    let (problem, setup) = tokio::join!(health(config, endpoint), setup::fetch(config, endpoint));
+    problem.map(|problem| setup.explain(problem))
 }
 
 /// Returns the diagnosis for a member that closes connections because it is out of room.

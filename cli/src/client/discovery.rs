@@ -12,6 +12,7 @@ use quorate_api::etcdserverpb::{Member, MemberListRequest, ResponseHeader, Statu
 use tonic::{Code, Status};
 
 use super::{Attempt, Client, address};
+use crate::failure::find_source;
 use crate::web;
 
 /// The endpoints that the user has given, and the clusters behind them.
@@ -50,7 +51,7 @@ pub(crate) enum Refusal {
 impl Refusal {
     /// Returns the refusal that has caused `status`.
     pub(crate) fn of(status: &Status) -> Option<Self> {
-        std::error::Error::source(status)?.downcast_ref().copied()
+        find_source(status).copied()
     }
 
     pub(crate) fn advice(self) -> &'static str {

@@ -17,7 +17,7 @@ use crate::atomic_file::part_of;
 use crate::cause::tell_why_waiting;
 use crate::client::Client;
 use crate::download::{DownloadError, Draft, is_stream, save_to_stream};
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Kind, Result};
 use crate::flags::{Args, Flag};
 use crate::line::Context;
 use crate::members::one_member::{self, CONFIRMATION_TIMEOUT, current_header};
@@ -113,7 +113,6 @@ async fn save_file(context: &Context, is_serializable: bool) -> Result<()> {
     let limit = client.config().command_timeout.unwrap_or(Duration::MAX);
     let interrupted = interrupted()?;
     let is_stream = is_stream(path.as_ref());
-    let failed = |error: DownloadError| Failure::interrupted(error.to_string());
     let saving = async {
         let downloading = async {
             if has_choice {
@@ -123,7 +122,7 @@ async fn save_file(context: &Context, is_serializable: bool) -> Result<()> {
             download(&client, path.as_ref(), consistency).await.map_err(failed)
         };
         let downloaded = tokio::time::timeout(limit, downloading).await;
-        let download = downloaded.map_err(|_| Failure::interrupted("context deadline exceeded"))??;
+        let download = downloaded.map_err(|_| Failure::of_call(Kind::Interrupted, client.timed_out()))??;
         publish(&client, download, consistency, context.args.bool("replace")).await.map_err(failed)
     };
     let version = tokio::select! {
@@ -143,6 +142,17 @@ async fn save_file(context: &Context, is_serializable: bool) -> Result<()> {
         return Ok(());
     }
     write_stdout(text.as_bytes())
+}
+
+fn failed(error: DownloadError) -> Failure {
+    let failure = Failure::interrupted(&error);
+    match error {
+        DownloadError::Call(status) => failure.because(status),
+        DownloadError::IsDirectory(_) => {
+            failure.hint("Pass a file name, or add --every 1h to save hourly backups into this directory.".to_owned())
+        }
+        _ => failure,
+    }
 }
 
 /// Whether `path` is a terminal that a person reads. A pipe is not opened, because its reader would then see an end.

@@ -148,7 +148,7 @@ async fn measured_endpoint(context: &Context, client: &Client) -> Result<String>
         return Ok(endpoints[0].clone());
     }
     let chosen = tokio::time::timeout(command_timeout.unwrap_or(Duration::MAX), one_member::choose(client)).await;
-    let endpoint = chosen.map_err(|_| Failure::error("context deadline exceeded"))??.config().endpoints[0].clone();
+    let endpoint = chosen.map_err(|_| client.timed_out())??.config().endpoints[0].clone();
     eprintln!("Measuring the memory of {endpoint}.");
     Ok(endpoint)
 }
@@ -192,7 +192,7 @@ async fn clean_up(context: &Context, client: &Client, prefix: &str) -> Result<()
     let deleted = client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await;
     let deleted = deleted.map_err(|status| {
         let why = status_text(&status);
-        Failure::error(format!("could not delete the test's keys under {prefix:?}: {why}"))
+        Failure::error(format!("could not delete the test's keys under {prefix:?}: {why}")).because(status)
     })?;
     if context.args.bool("auto-compact") {
         let revision = deleted.header.map_or(0, |h| h.revision);

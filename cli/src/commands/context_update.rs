@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_doctor::kind;
 
+use crate::client::Client;
 use crate::client::{Config, address};
 use crate::commands::contexts::{named_or_current, say};
 use crate::contexts::file::Settings;
@@ -12,8 +13,8 @@ use crate::contexts::store::Store;
 use crate::doctor::{Cluster, Examined, Finding, Member};
 use crate::failure::{Failure, Result};
 use crate::global::CONTEXT_FLAG;
+use crate::line::Context;
 use crate::line::target::Target;
-use crate::line::{Context, client_of};
 use crate::members::examine::{Records, examine_all, only_cluster};
 use crate::{escape, shell};
 
@@ -31,7 +32,7 @@ pub(super) async fn update(context: &Context) -> Result<()> {
             "context update asks the context's own endpoints: remove --{flag}, or use \"context set\""
         )));
     }
-    let client = Arc::new(client_of(config_of(context, name)?)?.silent());
+    let client = Arc::new(Client::create(config_of(context, name)?)?.silent());
     let (examined, records) = examine_all(&client).await;
     let cluster = only_cluster(examined)?;
     if cluster.leader().is_none_or(|(leader, _)| leader == 0) {

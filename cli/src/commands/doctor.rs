@@ -21,7 +21,7 @@ use crate::download::{check_file, is_doubtful};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::json::{self, Object};
-use crate::line::{Context, client_of};
+use crate::line::Context;
 use crate::members::examine::{Records, catch_up, examine_all, reports};
 use crate::members::setup::fetch_setups;
 use crate::migration::report::{Comparison, Phase, Report};
@@ -56,7 +56,7 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     if context.args.is_given("backups") && context.args.string("backups").is_empty() {
         return Err(Failure::bad_args("--backups is empty, so no backup would be checked"));
     }
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = Arc::new(Client::create(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
     let (mut examined, records) = examine_all(&client).await;
     let program = context.invocation();

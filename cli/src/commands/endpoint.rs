@@ -9,10 +9,10 @@ use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::escape;
-use crate::failure::{Failure, Result, status_text};
+use crate::failure::{Failure, Kind, Result, status_text};
 use crate::flags::Flag;
 use crate::go;
-use crate::line::{Context, client_of};
+use crate::line::Context;
 use crate::print::{Hashes, Health, HealthList, Statuses, alarm_name, write_stdout};
 use crate::tool::Tool;
 use crate::web;
@@ -25,7 +25,7 @@ pub(super) const HASH_FLAGS: &[Flag] =
 /// `endpoint health`. Checks all endpoints concurrently, and lists them in the order in which they respond.
 pub(super) async fn health(context: &Context) -> Result<()> {
     // Do not log in yet, because an endpoint that rejects the user must be reported as unhealthy.
-    let client = client_of(context.config()?)?;
+    let client = Client::create(context.config()?)?;
     let mut checks = JoinSet::new();
     let (endpoints, has_all) = endpoints(context, &client).await?;
     for endpoint in endpoints {
@@ -46,7 +46,7 @@ pub(super) async fn health(context: &Context) -> Result<()> {
     context.printer.show(&list)?;
     match has_all && list.0.iter().all(|h| h.error.is_none()) {
         true => Ok(()),
-        false => Err(Failure::error("unhealthy cluster")),
+        false => Err(Failure::error("unhealthy cluster").because(Status::unavailable("an endpoint is unhealthy"))),
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn hash(context: &Context) -> Result<()> {
     let call = |client: Client| async move { client.hash_kv(HashKvRequest { revision }).await };
     let (found, failure) = each(context, "hash", call).await?;
     context.printer.show(&Hashes(found))?;
-    failure.map_or(Ok(()), |text| Err(Failure::error(text)))
+    failure.map_or(Ok(()), Err)
 }
 
 /// `endpoint metrics`. Prints each endpoint's `/metrics` page.
@@ -112,20 +112,20 @@ async fn each<T, F>(
     context: &Context,
     what: &str,
     call: impl Fn(Client) -> F,
-) -> Result<(Vec<(String, T)>, Option<String>)>
+) -> Result<(Vec<(String, T)>, Option<Failure>)>
 where
     F: Future<Output = std::result::Result<T, Status>>,
 {
     let client = context.client()?;
     let (endpoints, has_all) = endpoints(context, &client).await?;
-    let (mut found, mut failure) = (Vec::new(), (!has_all).then(|| "a member has not started".to_owned()));
+    let (mut found, mut failure) = (Vec::new(), (!has_all).then(|| Failure::error("a member has not started")));
     for endpoint in endpoints {
         match call(client.at(&endpoint)).await {
             Ok(answer) => found.push((endpoint, answer)),
             Err(status) => {
                 let why = status_text(&status);
                 eprintln!("Failed to get the {what} of endpoint {endpoint} ({why})");
-                failure = Some(why);
+                failure = Some(Failure::of_call(Kind::Error, status));
             }
         }
     }
@@ -168,6 +168,7 @@ async fn endpoints(context: &Context, client: &Client) -> Result<(Vec<String>, b
     let members = client.discover(MemberListRequest { linearizable: true }).await;
     let members = members.map_err(|s| {
         Failure::error(format!("failed to fetch endpoints from etcd cluster member list: {}", status_text(&s)))
+            .because(s)
     })?;
     let urls = Vec::from_iter(members.iter().flat_map(|member| client.urls_of(member)));
     for skipped in members.iter().flat_map(|member| &member.client_ur_ls).filter(|url| !urls.contains(url)) {

@@ -298,7 +298,7 @@ mod tests {
             (&["a", "--min-mod-rev", "3", "--max-mod-rev", "2"], 4),
         ];
         for (words, code) in cases {
-            assert_eq!(get(words).unwrap_err().code, code, "{words:?}");
+            assert_eq!(get(words).unwrap_err().code(), code, "{words:?}");
         }
     }
 

@@ -7,7 +7,7 @@ use quorate_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevo
 use quorate_core::error::Error;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::failure::{Failure, Result, status_text};
+use crate::failure::{Failure, Kind, Result, status_text};
 use crate::flags::Flag;
 use crate::line::Context;
 use crate::print::{Format, KeepAlive, LeaseRevoked, TimeToLive, write_stdout};
@@ -21,9 +21,13 @@ pub(super) const KEEP_ALIVE_FLAGS: &[Flag] = &[Flag::bool("once", "renew the lea
 /// `lease grant`.
 pub(super) async fn grant(context: &Context) -> Result<()> {
     let ttl = context.only_argument("lease grant command needs TTL argument")?;
-    let ttl = go::parse_int(ttl, 10).map_err(|why| Failure::bad_args(format!("bad TTL ({why})")))?;
+    let ttl = go::parse_int(ttl, 10).map_err(|why| {
+        let example = go::parse_days(ttl).map_or_else(|_| String::new(), |time| format!(": {}", time.as_secs()));
+        Failure::bad_args(format!("bad TTL ({why})")).hint(format!("The TTL must be a number of seconds{example}."))
+    })?;
     let response = context.client()?.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await;
-    let response = response.map_err(|s| Failure::error(format!("failed to grant lease ({})", status_text(&s))))?;
+    let response =
+        response.map_err(|s| Failure::error(format!("failed to grant lease ({})", status_text(&s))).because(s))?;
     context.printer.show(&response)
 }
 
@@ -31,7 +35,8 @@ pub(super) async fn grant(context: &Context) -> Result<()> {
 pub(super) async fn revoke(context: &Context) -> Result<()> {
     let id = lease_id(context.only_argument("lease revoke command needs 1 argument")?)?;
     let response = context.client()?.lease_revoke(LeaseRevokeRequest { id }).await;
-    let response = response.map_err(|s| Failure::error(format!("failed to revoke lease ({})", status_text(&s))))?;
+    let response =
+        response.map_err(|s| Failure::error(format!("failed to revoke lease ({})", status_text(&s))).because(s))?;
     context.printer.show(&LeaseRevoked { id, response })
 }
 
@@ -40,7 +45,7 @@ pub(super) async fn time_to_live(context: &Context) -> Result<()> {
     let id = lease_id(context.only_argument("lease timetolive command needs lease ID as argument")?)?;
     let keys = context.args.bool("keys");
     let response = context.client()?.lease_time_to_live(LeaseTimeToLiveRequest { id, keys }).await;
-    let response = response.map_err(|s| Failure::bad_connection(status_text(&s)))?;
+    let response = response.map_err(|s| Failure::of_call(Kind::BadConnection, s))?;
     let has_ended = response.ttl < 0 && response.granted_ttl == 0;
     context.printer.show(&TimeToLive { keys, response })?;
     // The output already says that the lease has ended.
@@ -50,7 +55,7 @@ pub(super) async fn time_to_live(context: &Context) -> Result<()> {
 /// `lease list`.
 pub(super) async fn list(context: &Context) -> Result<()> {
     let response = context.client()?.lease_leases(LeaseLeasesRequest {}).await;
-    let response = response.map_err(|s| Failure::bad_connection(status_text(&s)))?;
+    let response = response.map_err(|s| Failure::of_call(Kind::BadConnection, s))?;
     context.printer.show(&response)
 }
 
@@ -59,10 +64,10 @@ pub(super) async fn keep_alive(context: &Context) -> Result<()> {
     let id = lease_id(context.only_argument("lease keep-alive command needs lease ID as argument")?)?;
     let client = Arc::new(context.client()?);
     let sent = quorate_client::now();
-    let first = client.keep_alive_once(id).await.map_err(|s| Failure::bad_connection(status_text(&s)))?;
+    let first = client.keep_alive_once(id).await.map_err(|s| Failure::of_call(Kind::BadConnection, s))?;
     let loss = match (first.ttl > 0, context.args.bool("once")) {
         (true, true) => return context.printer.show(&KeepAlive(first)),
-        (false, true) => return Err(Failure::bad_connection(Error::LeaseNotFound.to_string())),
+        (false, true) => return Err(Failure::bad_connection(Error::LeaseNotFound)),
         (true, false) => show_renewals(context, &Session::resume(client, sent, first)).await?,
         (false, false) => Loss::Ended,
     };

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use self::program::Held;
 use crate::client::Client;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Kind, Result};
 use crate::flags::Flag;
 use crate::go;
 use crate::line::Context;
@@ -131,11 +131,14 @@ impl Candidate<'_> {
 fn still_locked(holder: &KeyValue) -> Failure {
     let is_shown = is_owner(&holder.value) || !holder.value.is_empty() && may_show_values();
     let owner = if is_shown { format!("{}, with ", quote_start(&holder.value)) } else { String::new() };
-    Failure::still_locked(format!(
-        "the lock is still held by {owner}the key {} and the lease {:016x}",
-        go::quote(&holder.key),
-        holder.lease
-    ))
+    Failure::new(
+        Kind::StillLocked,
+        format!(
+            "the lock is still held by {owner}the key {} and the lease {:016x}",
+            go::quote(&holder.key),
+            holder.lease
+        ),
+    )
 }
 
 /// `elect`.

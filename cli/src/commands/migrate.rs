@@ -24,7 +24,7 @@ use crate::client::{Client, Config};
 use crate::doctor::{self, Cluster};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::line::{Context, client_of};
+use crate::line::Context;
 use crate::members::examine::{Records, catch_up, examine_all, only_cluster, reports};
 use crate::migration::plan::{Plan, Step, needs_hashes, next_step};
 use crate::migration::report::{Report, fetch_reports};
@@ -44,7 +44,7 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     if let Some(missing) = data_dir.as_ref().filter(|path| !path.is_dir()) {
         return Err(Failure::bad_args(format!("--etcd-data-dir: {} is not a directory", missing.display())));
     }
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = Arc::new(Client::create(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
     let http_endpoints = http_endpoints(client.config(), context.args.strings("http-endpoints")).await?;
     let (examined, records) = examine_all(&client).await;

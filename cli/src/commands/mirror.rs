@@ -114,9 +114,8 @@ fn destination_config(context: &Context, endpoint: &str) -> Result<Config> {
         set("password", &prompt::password("Destination Password: ")?)?;
     }
     set("endpoints", endpoint)?;
-    let config = global::config(context.program.tool, &global).map_err(|failure| Failure {
-        message: failure.message.map(|text| text.replace("--insecure-transport", "--dest-insecure-transport")),
-        ..failure
+    let config = global::config(context.program.tool, &global).map_err(|failure| {
+        failure.map_message(|text| text.replace("--insecure-transport", "--dest-insecure-transport"))
     })?;
     Ok(Config { command_timeout: Some(Duration::from_secs(10)), ..config })
 }
@@ -152,10 +151,10 @@ impl Mirror<'_> {
         watcher.create(WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() }).await;
         while let Some((_, response)) = changes.recv().await {
             if is_compacted(&response) {
-                return Err(Failure::error(COMPACTED));
+                return Err(Failure::refused(COMPACTED));
             }
             if response.canceled {
-                return Err(Failure::error(response.cancel_reason));
+                return Err(Failure::refused(response.cancel_reason));
             }
             for change in response.events.chunk_by(|a, b| mod_revision(a) == mod_revision(b)) {
                 self.write(change.iter().map(|event| self.change(event)).collect()).await?;

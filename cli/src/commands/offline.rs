@@ -185,7 +185,7 @@ mod tests {
     fn target_versions_have_two_numbers() {
         assert_eq!(parse_version("3.6").unwrap(), StorageVersion { major: 3, minor: 6 });
         for text in ["", "3", "3.5.1", "v3.6", "3.x", "3.4", "2.9", "3.-1"] {
-            assert_eq!(parse_version(text).unwrap_err().code, 128, "{text}");
+            assert_eq!(parse_version(text).unwrap_err().code(), 128, "{text}");
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::escape;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::go::format_size;
-use crate::line::{Context, client_of};
+use crate::line::Context;
 use crate::members::examine::{examine_all, only_cluster};
 use crate::print::write_stdout;
 
@@ -40,7 +40,7 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) async fn reclaim(context: &Context) -> Result<()> {
     context.no_arguments("reclaim does not accept arguments")?;
     context.check_format()?;
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = Arc::new(Client::create(context.config()?)?.silent());
     let limit = context.args.duration("timeout");
     let steps = Steps::new(Arc::clone(&client), limit);
     let plan = repeat(limit.min(CONTACT_TIMEOUT), || steps.plan()).await.map_err(|it| Failure::error(it.text))?;

@@ -26,7 +26,7 @@ use self::source::Source;
 use self::undo_file::UndoFile;
 use crate::client::Client;
 use crate::commands::archive;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Kind, Result};
 use crate::flags::{Args, Flag};
 use crate::json::{self, Object};
 use crate::line::definition::joined;
@@ -115,7 +115,7 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
         Ending::Done { revision, replaced_users } => (revision, replaced_users),
         Ending::Unchanged(error) => return Err(finished.failure(error).and("Nothing was changed.")),
         Ending::Unknown(error) => {
-            return Err(Failure::unknown_outcome(finished.failure(error).message.unwrap_or_default()).and(
+            return Err(Failure { kind: Kind::UnknownOutcome, ..finished.failure(error) }.and(
                 "The cluster has either its previous data or the backup's. When it responds again, repeat the command.",
             ));
         }
@@ -203,7 +203,7 @@ fn refusal(status: Status) -> Failure {
         ),
         Code::DeadlineExceeded => Failure::error(format!("the cluster has not responded ({})", status.message()))
             .and("A restore needs a quorum. If most members are lost, start empty ones with --await-restore."),
-        Code::FailedPrecondition | Code::ResourceExhausted => Failure::error(status.message()),
+        Code::FailedPrecondition | Code::ResourceExhausted => Failure::refused(status.message()),
         _ => status.into(),
     }
 }

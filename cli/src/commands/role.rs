@@ -60,7 +60,8 @@ pub(super) async fn grant_permission(context: &Context) -> Result<()> {
         return Err(too_few_for_grant());
     }
     let Some(kind_number) = Type::from_str_name(&kind.to_uppercase()) else {
-        return Err(Failure::bad_args(format!("invalid permission type: {kind}")));
+        let hint = "The type is read, write or readwrite, and precedes the key: role grant-permission ROLE read KEY.";
+        return Err(Failure::bad_args(format!("invalid permission type: {kind}")).hint(hint.to_owned()));
     };
     let (key, range_end) = range(context, keys)?;
     if keys[0].is_empty() && !range_end.is_empty() {

@@ -6,7 +6,6 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use futures_util::future::join_all;
-use quorate_etcd::config_error::ConfigError;
 use quorate_etcd::initial_cluster::{
     InitialCluster, are_equal, initial_members, may_be_equal, own_member, parse_url, parts,
 };
@@ -76,7 +75,7 @@ pub(super) async fn restore(context: &Context) -> Result<()> {
         given => PathBuf::from(given),
     };
     let wal_dir = Some(args.string("wal-dir")).filter(|given| !given.is_empty()).map(PathBuf::from);
-    let initial_cluster = initial_cluster(args).await.map_err(|refusal| Failure::error(refusal.to_string()))?;
+    let initial_cluster = initial_cluster(args).await?;
     let skip_hash_check = args.bool("skip-hash-check");
     // etcdutl reads only the file that it is given.
     let skip_log = args.bool("skip-log") || (context.program.tool != Tool::Quoratectl && !file.is_dir());
@@ -150,11 +149,12 @@ fn warn_of_shortage(shortage: &Shortage) {
 }
 
 /// Reads the restored cluster from the flags. As in etcd, a host name in this member's peer URLs matches its IP address.
-async fn initial_cluster(args: &Args) -> std::result::Result<InitialCluster, ConfigError> {
+async fn initial_cluster(args: &Args) -> Result<InitialCluster> {
     let name = args.string("name");
     let advertised = parts(args.string("initial-advertise-peer-urls")).map(parse_url);
-    let advertised = advertised.collect::<std::result::Result<Vec<Url>, _>>()?;
-    let members = initial_members(args.string("initial-cluster"), args.string("initial-cluster-token"))?;
+    let advertised = advertised.collect::<std::result::Result<Vec<Url>, _>>().map_err(Failure::error)?;
+    let members = initial_members(args.string("initial-cluster"), args.string("initial-cluster-token"))
+        .map_err(Failure::error)?;
     let mut compared = Vec::new();
     for listed in members.iter().filter(|member| member.name == name).flat_map(|member| &member.peer_urls) {
         if !advertised.contains(listed) {
@@ -164,7 +164,17 @@ async fn initial_cluster(args: &Args) -> std::result::Result<InitialCluster, Con
     let found = join_all(compared.iter().copied().map(addresses)).await;
     let found: BTreeMap<&Url, _> = compared.into_iter().zip(found).collect();
     let resolve = |url: &Url| found.get(url).cloned().unwrap_or_default();
-    let member = own_member(&members, name, &advertised, |urls, others| are_equal(urls, others, resolve))?;
+    let member = own_member(&members, name, &advertised, |urls, others| are_equal(urls, others, resolve));
+    let member = member.map_err(|error| {
+        let hint = if members.iter().any(|member| member.name == name) {
+            "Set --initial-advertise-peer-urls to the URL that --initial-cluster has for the member in --name."
+        } else if args.is_given("name") {
+            "List all members in --initial-cluster as NAME=PEER_URL, including the one in --name."
+        } else {
+            "Add --name with this member's name in --initial-cluster, and --initial-advertise-peer-urls with its URL."
+        };
+        Failure::error(error).hint(hint.to_owned())
+    })?;
     Ok(InitialCluster { member, cluster: cluster_id(members.iter().map(|member| member.id)), members })
 }
 

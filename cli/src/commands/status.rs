@@ -16,7 +16,7 @@ use crate::commands::upgrade::{Build, Levels, Step};
 use crate::doctor::{Answer, Cluster, Examined, Member, own_errors};
 use crate::failure::{Failure, Result};
 use crate::json::{self, Object};
-use crate::line::{Context, client_of};
+use crate::line::Context;
 use crate::members::examine::{Records, catch_up, examine_all};
 use crate::members::one_member;
 use crate::members::setup::fetch_setups;
@@ -36,7 +36,7 @@ const HEADER: [&str; 6] = ["NAME", "ID", "ENDPOINT", "ROLE", "APPLIED", "IN USE"
 pub(super) async fn status(context: &Context) -> Result<()> {
     context.no_arguments("status does not accept arguments")?;
     context.target.announce(&context.args);
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = Arc::new(Client::create(context.config()?)?.silent());
     let progress = Progress::endless("asking the members");
     let (mut examined, records) = examine_all(&client).await;
     let upgrades = join_all(examined.clusters.iter().map(|cluster| Levels::fetch(&client, cluster)));

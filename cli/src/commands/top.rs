@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
-use crate::line::{Context, client_of};
+use crate::line::Context;
 use crate::members::examine::{client_for_learners, examine_all, only_cluster};
 use crate::print::{Format, write_styled};
 use crate::progress::Progress;
@@ -57,7 +57,7 @@ pub(super) async fn top(context: &Context) -> Result<()> {
     let redraws = is_interactive && args.uint("count") == 0;
 
     // This may ask for a password, so it precedes the use of the keyboard.
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = Arc::new(Client::create(context.config()?)?.silent());
     let keyboard = is_interactive.then(Keyboard::open).flatten();
     let footer: &[u8] = if redraws && keyboard.is_some() { b"\nPress q to quit.\n" } else { b"" };
     let show = async {

@@ -43,6 +43,8 @@ The target is value, mod, create, version or lease, and the operator is =, !=, <
 An empty line ends the comparisons, even if there are none. See "txn --help" for an example."#;
 const REQUEST_FORM: &str = r#"Write a request as put KEY VALUE, get KEY or del KEY, such as put app/size "very small".
 Comparisons come before the first empty line. See "txn --help" for an example."#;
+const EARLY_END: &str = "The script ended early. Each of its three blocks must end with an empty line, and each line with a \
+                         line feed. See \"txn --help\" for an example.";
 
 /// The largest number of comparisons or requests in a block. A server accepts 128 by default.
 const BLOCK_LINES_MAX: usize = 100_000;
@@ -69,14 +71,7 @@ pub(super) async fn txn(context: &Context) -> Result<()> {
 /// into the wrong block.
 fn read_stdin(limit: usize, prompts: bool) -> Result<(TxnRequest, Vec<String>)> {
     let mut script = Script::on_stdin(limit);
-    let request = read(&mut script, prompts).map_err(|failure| match failure.message.as_deref() {
-        // The first line is etcdctl's message.
-        Some("EOF") if terminal::is_enabled() => Failure::invalid_input(
-            "EOF\nThe script ended early. Each of its three blocks must end with an empty line, and each line with a \
-             line feed. See \"txn --help\" for an example.",
-        ),
-        _ => failure,
-    })?;
+    let request = read(&mut script, prompts)?;
     match script.unread_text()? {
         None => Ok(request),
         Some(text) => Err(Failure::invalid_input(format!(
@@ -110,7 +105,9 @@ fn block<T>(
     loop {
         let line = script.line()?;
         if !line.ends_with(b"\n") {
-            return Err(Failure::invalid_input("EOF"));
+            // The first line is etcdctl's message.
+            let failure = Failure::invalid_input("EOF");
+            return Err(if terminal::is_enabled() { failure.and(EARLY_END) } else { failure });
         }
         match script::trim(&line) {
             [] => return Ok(items),
@@ -261,7 +258,7 @@ mod tests {
     #[test]
     fn no_part_of_a_line_is_dropped() {
         for line in [r#"del "CORP\jdoe/" --prefix"#, "put k hello world", "get a b c", r#"del "a --prefix"#] {
-            assert_eq!(operation(line).unwrap_err().code, 3, "{line}");
+            assert_eq!(operation(line).unwrap_err().code(), 3, "{line}");
         }
         for line in [r#"mod("a") = "0" && mod("b") = "0""#, r#"val("a") = "{"b":1}""#] {
             assert!(message(line).contains("text follows the value"), "{line}");
@@ -313,6 +310,6 @@ mod tests {
         assert_eq!(failure("foo a"), Failure::invalid_input("invalid txn request: foo a"));
         assert_eq!(failure("put"), Failure::invalid_input("invalid txn compare request: put"));
         assert_eq!(failure("put a --foo"), Failure::invalid_input("invalid txn request: put a --foo"));
-        assert_eq!(failure("put a").code, 128);
+        assert_eq!(failure("put a").code(), 128);
     }
 }

@@ -238,6 +238,6 @@ async fn resume(
 /// Adds the way to continue to a failure during `--apply`.
 fn incomplete(failure: Failure, is_saved: bool) -> Failure {
     let save = if is_saved { "" } else { " Before any compaction, run it with --plan FILE to save the old values." };
-    let advice = format!("\nThe undo is incomplete. Run the same command again to continue.{save}");
-    Failure { message: failure.message.map(|message| message + &advice), ..failure }
+    let advice = format!("The undo is incomplete. Run the same command again to continue.{save}");
+    failure.and(&advice)
 }

@@ -13,7 +13,7 @@ use crate::doctor::{Cluster, Member};
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::json::Object;
-use crate::line::{Context, client_of};
+use crate::line::Context;
 use crate::members::examine::{client_for_learners, examine_all, only_cluster};
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
@@ -21,7 +21,7 @@ use crate::progress::Progress;
 /// `upgrade finalize`. The cluster's leader decides, so the command also works if it reaches only one member.
 pub(super) async fn finalize(context: &Context) -> Result<()> {
     context.no_arguments("upgrade finalize does not accept arguments")?;
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = Arc::new(Client::create(context.config()?)?.silent());
     let progress = Progress::endless("asking the members");
     let cluster = only_cluster(examine_all(&client).await.0)?;
     let levels = Levels::fetch(&client, &cluster).await;

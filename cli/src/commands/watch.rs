@@ -36,8 +36,6 @@ const FLAGS: &[Flag] = &[
 
 pub(super) const COMMAND_FLAGS: &[Flag] = &joined::<{ FLAGS.len() + 2 }>(FLAGS, &[DECODE, MANAGED_FIELDS]);
 
-const PREFIX_WITH_END: &str = "`range_end` and `--prefix` are mutually exclusive";
-
 /// A watch, and the command to run for each of its events.
 #[derive(Clone, Debug, PartialEq)]
 struct Wanted {
@@ -55,7 +53,7 @@ pub(super) async fn watch(context: &Context) -> Result<()> {
             ));
         }
         true => None,
-        false => Some(wanted(&context.args, &context.vars)?),
+        false => Some(wanted(&context.args, &context.vars).map_err(Failure::bad_args)?),
     };
     let decoder = Decoder::new(context)?;
     let (watcher, mut responses) = Watcher::start(Arc::new(context.client()?));
@@ -139,10 +137,10 @@ async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsStr
                     execs.push(wanted.exec);
                     watcher.create(wanted.request).await;
                 }
-                Err(Failure { message: Some(why), .. }) if why == PREFIX_WITH_END || lacks_only_the_key => {
+                Err(why) if why == Misuse::PrefixWithEnd || lacks_only_the_key => {
                     eprintln!("Invalid command {line} ({why})");
                 }
-                Err(failure) => return Err(failure),
+                Err(why) => return Err(Failure::bad_args(why)),
             }
         }
         Some(_) => eprintln!("Invalid command {line} (only support watch)"),
@@ -150,29 +148,41 @@ async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsStr
     Ok(())
 }
 
+/// Why the arguments do not describe a watch. The messages are etcdctl's.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Misuse {
+    #[error("bad number of arguments (found separator --, but no commands)")]
+    NoProgram,
+    #[error("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}", go::quote(.0.as_bytes()))]
+    EndWithoutKey(String),
+    #[error("bad number of arguments")]
+    NoKey,
+    #[error("bad number of arguments (found conflicting environment key)")]
+    TwoKeys,
+    #[error("`range_end` and `--prefix` are mutually exclusive")]
+    PrefixWithEnd,
+}
+
 /// Builds the watch from the arguments and the environment.
-fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> Result<Wanted> {
+fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> std::result::Result<Wanted, Misuse> {
     let var = |name: &str| vars.get(name).map_or("", String::as_str);
     let (env_key, env_end) = (var("ETCDCTL_WATCH_KEY"), var("ETCDCTL_WATCH_RANGE_END"));
     let (words, exec) = args.split_at_dash();
     if exec.is_some_and(<[_]>::is_empty) {
-        return Err(Failure::bad_args("bad number of arguments (found separator --, but no commands)"));
+        return Err(Misuse::NoProgram);
     }
     if env_key.is_empty() && !env_end.is_empty() {
-        let end = go::quote(env_end.as_bytes());
-        return Err(Failure::bad_args(format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end}")));
+        return Err(Misuse::EndWithoutKey(env_end.to_owned()));
     }
     let (key, end) = match words {
         [] if !env_key.is_empty() => (env_key.as_bytes(), env_end.as_bytes()),
-        [] => return Err(Failure::bad_args("bad number of arguments")),
-        _ if !env_key.is_empty() => {
-            return Err(Failure::bad_args("bad number of arguments (found conflicting environment key)"));
-        }
+        [] => return Err(Misuse::NoKey),
+        _ if !env_key.is_empty() => return Err(Misuse::TwoKeys),
         [key] => (key.as_slice(), &b""[..]),
         [key, end, ..] => (key.as_slice(), end.as_slice()),
     };
     let (key, range_end) = match args.bool("prefix") {
-        true if words.len() == 2 || !end.is_empty() => return Err(Failure::bad_args(PREFIX_WITH_END)),
+        true if words.len() == 2 || !end.is_empty() => return Err(Misuse::PrefixWithEnd),
         true => prefix_range(key),
         false => (Bytes::copy_from_slice(key), Bytes::copy_from_slice(end)),
     };
@@ -253,7 +263,7 @@ mod tests {
     fn parse(words: &[&str], vars: &[(&str, &str)]) -> Result<Wanted> {
         let words: Vec<String> = words.iter().map(|w| (*w).to_owned()).collect();
         let vars = vars.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        wanted(&Args::parse(FLAGS, &words).unwrap(), &vars)
+        wanted(&Args::parse(FLAGS, &words).unwrap(), &vars).map_err(Failure::bad_args)
     }
 
     #[test]

@@ -1,21 +1,28 @@
-//! Hints that follow an error message. They are shown only on a terminal, except for the suggestion of a flag.
+//! Hints that depend on the command line or on the state of the cluster. Other hints are added where their error is made.
+//! Only a terminal gets hints, except for the suggestion of a flag and the diagnosis of a timeout.
 
 use std::collections::BTreeMap;
 use std::io::stderr;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_api::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
+use quorate_core::error::Error;
+use quorate_member::status::{Reason, is_etcd_error};
 use quorate_system::argv::closest;
 use tokio::time::timeout;
+use tonic::Status;
 
-use crate::cause::{Cause, probe_all};
-use crate::client::{Client, Config};
+use crate::cause::{Cause, probe, why_unhealthy};
+use crate::client::{Client, Config, TimedOut, is_response_oversized};
 use crate::contexts::file;
 use crate::contexts::selection::{applicable, endpoint_variable};
 use crate::doctor::{disk_shortage, free_space, memory_shortage};
 use crate::escape;
-use crate::flags::{Args, Flag, Word};
+use crate::failure::{Failure, Kind, find_source};
+use crate::flags::{Args, Flag, ParseError, ValueError, Word};
 use crate::global;
+use crate::go::DurationError;
 use crate::line::definition::Argument;
 use crate::line::find::equivalent;
 use crate::line::{Command, Context, Program};
@@ -23,6 +30,9 @@ use crate::terminal::{self, is_read_on};
 
 /// The timeout for contacting the cluster to improve a hint.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Continues a hint on the next line, below its first word.
+const NEXT_LINE: &str = "\n      ";
 
 /// Flags of the server, and the flags that a client needs to match them.
 const SERVER_FLAGS: &[(&str, &str)] = &[
@@ -57,13 +67,20 @@ const SERVER_PREFIXES: &[&str] = &[
 ];
 
 /// Suggests commands for a command line whose command is unknown.
-pub(super) fn of_unknown_command(program: &Program, words: &[Word]) -> Option<String> {
+pub(super) fn of_unknown_command(failure: Failure, program: &Program, words: &[Word]) -> Failure {
     let mut words = words.iter().filter_map(|word| str::from_utf8(word).ok());
-    let flag = global_flag_meant(program, words.clone()).filter(|_| terminal::is_enabled());
-    if flag.is_some() || !is_read_on(&stderr()) {
-        return flag;
+    match global_flag_meant(program, words.clone()) {
+        Some(flag) => suggest(failure, flag),
+        None => failure.hint(words.find_map(|typed| meant(program, typed))),
     }
-    words.find_map(|typed| meant(program, typed))
+}
+
+/// Adds the suggestion of a flag to a usage error that has been printed. It also appears in the log of a script.
+fn suggest(failure: Failure, suggestion: String) -> Failure {
+    if terminal::is_enabled() && !is_read_on(&stderr()) {
+        eprintln!("{}", escape::lines(suggestion.as_str()));
+    }
+    failure.hint(suggestion)
 }
 
 /// Suggests a global flag for a mistyped one. An unknown flag consumes the next word, which may be the command.
@@ -102,32 +119,29 @@ fn meant(program: &Program, typed: &str) -> Option<String> {
 }
 
 /// Suggests a correction for the flag error `error`. `flags` are the flags that the command accepts.
-pub(super) fn of_flag<'a>(flags: impl Iterator<Item = &'a Flag>, error: &str) -> Option<String> {
-    let is_shown = is_read_on(&stderr()) || terminal::is_enabled() && error.starts_with("unknown ");
-    if is_shown { flag_meant(flags, error) } else { None }
+pub(super) fn of_flag<'a>(failure: Failure, flags: impl Iterator<Item = &'a Flag>, error: &ParseError) -> Failure {
+    match (flag_meant(flags, error), error) {
+        (Some(flag), ParseError::Unknown(_) | ParseError::UnknownShorthand(..)) => suggest(failure, flag),
+        (hint, _) => failure.hint(hint),
+    }
 }
 
-fn flag_meant<'a>(flags: impl Iterator<Item = &'a Flag>, error: &str) -> Option<String> {
-    if let Some(typed) = error.strip_prefix("unknown flag: --") {
-        return similar_flag(flags, typed);
+fn flag_meant<'a>(flags: impl Iterator<Item = &'a Flag>, error: &ParseError) -> Option<String> {
+    match error {
+        ParseError::Unknown(typed) => similar_flag(flags, typed),
+        // A long flag with one dash is read as a list of shorthands.
+        ParseError::UnknownShorthand(_, word) => similar_flag(flags, word.split('=').next()?),
+        ParseError::InvalidValue { value, reason: ValueError::Duration(DurationError::MissingUnit(_)), .. } => {
+            Some(format!("Add a unit, for example {value}s."))
+        }
+        _ => None,
     }
-    // A long flag with one dash is read as a list of shorthands.
-    if let Some(rest) = error.strip_prefix("unknown shorthand flag: ") {
-        return similar_flag(flags, rest.split_once(" in -")?.1.split('=').next()?);
-    }
-    let value = error.strip_prefix("invalid argument \"")?.split('"').next()?;
-    error.contains("missing unit in duration").then(|| format!("Add a unit, for example {value}s."))
-}
-
-/// Returns `: 60` for `60s` or `1m`, and an empty string if `text` is not a duration.
-fn in_seconds(text: &str) -> String {
-    crate::go::parse_days(text).map_or_else(|_| String::new(), |time| format!(": {}", time.as_secs()))
 }
 
 /// Lists the output formats of `command`.
-pub(super) fn of_format(command: &Command) -> Option<String> {
+pub(super) fn of_format(command: &Command) -> String {
     let names = Vec::from_iter(command.formats.iter().map(|format| format.name())).join(", ");
-    is_read_on(&stderr()).then(|| format!("For {}, --write-out takes one of: {names}.", command.name))
+    format!("For {}, --write-out takes one of: {names}.", command.name)
 }
 
 /// Suggests contexts if a connection flag in `args` conflicts with the variables of a cluster.
@@ -135,157 +149,161 @@ pub(super) fn of_conflict(args: &Args, vars: &BTreeMap<String, String>) -> Optio
     let text = "To switch between clusters, save each with \"context set NAME\", and pass --context NAME.";
     let vars = applicable(args, vars);
     let conflicts = file::flags().any(|flag| args.is_given(flag.name) && vars.contains_key(&global::variable_of(flag)));
-    (conflicts && endpoint_variable(&vars).is_some() && is_read_on(&stderr())).then(|| text.to_owned())
+    (conflicts && endpoint_variable(&vars).is_some()).then(|| text.to_owned())
 }
 
-/// Returns a hint for a command that failed with the message `error`.
-pub(super) async fn of_failure(context: &Context, error: &str) -> Option<String> {
-    if !is_read_on(&stderr()) {
-        return None;
-    }
-    if error.contains("database space exceeded") {
-        let status = member_status(context).await.unwrap_or_default();
-        let name = context.invocation();
-        if let Some(shortage) = memory_shortage(&status) {
-            return Some(format!("The member is {shortage}: {}.", quorate_doctor::cause::SHRINK_INDEX));
+/// Adds advice to the `failure` of a command. This may contact the cluster.
+pub(super) async fn explain(context: &Context, failure: Failure) -> Failure {
+    let is_for_person = is_read_on(&stderr());
+    match &failure.source {
+        Some(status)
+            if let Some(TimedOut { config, .. }) = find_source(status)
+                && terminal::is_enabled() =>
+        {
+            // A script has chosen how long it waits, so the diagnosis may at most double that time.
+            let limit = config.command_timeout.filter(|_| !is_for_person).unwrap_or(Duration::MAX);
+            let causes = diagnose(config, limit.min(DIAGNOSIS_TIMEOUT)).await;
+            let advice = describe(context, &causes, if is_for_person { NEXT_LINE } else { " " }).unwrap_or_else(|| {
+                format!("Raise --command-timeout, or run \"{} doctor\" to find the cause.", context.invocation())
+            });
+            match is_for_person {
+                true => failure.hint(advice),
+                false => failure.map_message(|message| format!("{}. {advice}", message.trim_end_matches('.'))),
+            }
         }
-        if let Some(shortage) = disk_shortage(&status) {
-            return Some(format!("The member is {shortage}. Run \"{name} doctor\" to check the other members."));
+        Some(status) if is_for_person => {
+            let hint = of_status(context, status).await;
+            failure.hint(hint)
         }
-        if let Some(cause) = status.errors.iter().find_map(|error| crate::cause::Cause::of_cluster_error(error)) {
-            return Some(format!("The cluster {}. Run \"{name} doctor\" to check the members.", cause.problem));
+        None if failure.kind == Kind::BadFeature && !context.command.formats.contains(&context.printer.format) => {
+            failure.hint(of_format(context.command))
         }
-        let revision = status.header.map(|header| header.revision);
-        return Some(format!(
-            "The storage quota is exhausted. To free space, run these commands in order: {}. \"{name} reclaim\" \
-             performs the steps after del. To see which keys use the space, run \"{name} usage\".",
-            free_space(revision)
-        ));
-    }
-    if error.contains(quorate_member::service::overrun::REFUSAL) {
-        let name = context.invocation();
-        let raise = format!("To raise the limit, run \"{name} quota set\".");
-        return Some(match context.command.name {
-            "undo" => format!("{raise} Then repeat this command. Do not compact, because undo needs the history."),
-            _ => format!(
-                "Deleted keys and old revisions count until they are compacted. To see which keys use the space, run \
-                 \"{name} usage PREFIX\". {raise}"
-            ),
-        });
-    }
-    if error.contains("required revision is a future revision") {
-        return Some(match member_status(context).await.and_then(|status| status.header) {
-            Some(header) => format!("The latest revision is {}. Use that revision or an earlier one.", header.revision),
-            None => format!("Run \"{} status\" to see the latest revision.", context.invocation()),
-        });
-    }
-    if context.command.arguments.contains(&Argument::Member)
-        && !error.contains("the members cannot be listed")
-        && (error.contains("strconv.ParseUint")
-            || error.contains("member not found")
-            || error.contains("bad leader transferee"))
-    {
-        return member_names(context).await;
-    }
-    if let Some(advice) = context.target.hint(error).or_else(|| known(context, error)) {
-        return Some(advice);
-    }
-    let is_late = error.contains("context deadline exceeded");
-    if !is_late && !error.contains("rpc error: code = ") && error != "unhealthy cluster" {
-        return None;
-    }
-    let mut config = config(context, false)?;
-    // A probe explains a silent endpoint only after its dial timeout.
-    config.dial_timeout = config.dial_timeout.min(DIAGNOSIS_TIMEOUT / 2);
-    let mut causes = timeout(DIAGNOSIS_TIMEOUT, probe_all(&config)).await.unwrap_or_default();
-    // The endpoint accepts connections, but its reply may still show what is wrong.
-    if let ([endpoint], true, Some(cause)) =
-        (&config.endpoints[..], causes.is_empty() && !is_late, Cause::of_reply(error))
-    {
-        causes.push((endpoint.clone(), cause));
-    }
-    let lines: Vec<String> =
-        causes.iter().map(|(endpoint, cause)| escape::name(format!("{endpoint} {cause}."))).collect();
-    match lines.is_empty() {
-        true if is_late => {
-            let errors = member_status(context).await.unwrap_or_default().errors;
-            let name = context.invocation();
-            Some(match errors.iter().find_map(|error| Cause::of_cluster_error(error)) {
-                Some(cause) => format!("The cluster {cause}."),
-                None => format!("The endpoints accept connections, but the request timed out. Run \"{name} doctor\"."),
-            })
-        }
-        true => None,
-        false => Some(Vec::from_iter(lines.into_iter().chain(context.target.explain())).join("\n      ")),
+        _ => failure,
     }
 }
 
-/// Returns a hint that can be derived without contacting the cluster.
-fn known(context: &Context, error: &str) -> Option<String> {
-    let has = |text: &str| error.contains(text);
-    let args = &context.args;
+/// Returns a hint for a call that has failed with `status`.
+async fn of_status(context: &Context, status: &Status) -> Option<String> {
+    let name = context.invocation();
+    let error = match Reason::within(status.message()) {
+        Reason::Error(error) => error,
+        Reason::MessageTooLarge if is_response_oversized(status) => return None,
+        Reason::MessageTooLarge => Error::RequestTooLarge,
+        Reason::PrefixQuota => return Some(of_prefix_quota(context)),
+        _ if is_etcd_error(status.message()) => return None,
+        _ => return of_connection(context, status).await,
+    };
     Some(match error {
-        _ if has("requested lease not found") => {
-            let id = args.is_given("lease").then(|| args.string("lease"))?;
+        Error::NoSpace => of_no_space(context).await,
+        Error::FutureRevision => match member_status(context).await.and_then(|status| status.header) {
+            Some(header) => format!("The latest revision is {}. Use that revision or an earlier one.", header.revision),
+            None => format!("Run \"{name} status\" to see the latest revision."),
+        },
+        Error::MemberNotFound | Error::BadLeaderTransferee if context.command.arguments.contains(&Argument::Member) => {
+            member_names(context).await
+        }
+        Error::LeaseNotFound => {
+            let id = context.args.is_given("lease").then(|| context.args.string("lease"))?;
             let ttl = Some(id).filter(|id| id.len() < 8 && id.bytes().all(|byte| byte.is_ascii_digit()))?;
             format!(
                 "--lease takes a lease ID, not a TTL. To make a key expire after {ttl} seconds, pass --ttl {ttl}s."
             )
         }
-        _ if has("request is too large") || has("message length too large") || has("message larger than max") => {
+        Error::RequestTooLarge => {
             "By default, requests are limited to 1.5 MiB by the server and to 2 MiB by this client. Both have a \
              --max-request-bytes flag. Consider storing large values elsewhere and keeping only a reference in the cluster."
                 .to_owned()
         }
-        _ if has("required revision has been compacted") => match context.command.name {
+        Error::Compacted { .. } => match context.command.name {
             "get" => "That revision has been compacted. Omit --rev to read the current data.",
             "compaction" => "No action is needed, because the history before this revision is already compacted.",
-            "watch" => "That revision has been compacted. Omit --rev to watch for new changes.",
             "make-mirror" => "That revision has been compacted. Omit --rev to copy all keys and then follow changes.",
             _ => return None,
         }
         .to_owned(),
-        _ if has("etcdserver: user name is empty") => {
-            "Authentication is enabled. Log in with --user NAME.".to_owned()
-        }
-        _ if has("etcdserver: authentication failed") => match context.target.of_login() {
+        Error::UserEmpty => "Authentication is enabled. Log in with --user NAME.".to_owned(),
+        Error::AuthFailed => match context.target.of_login() {
             Some(name) => format!(
                 "Check the user and the password of the context {name}. To change them, run \"context set {name}\"."
             ),
             None => "Check --user and --password.".to_owned(),
         },
-        _ if has("etcdserver: permission denied") => {
-            "To see a user's permissions, run \"user get NAME --detail\" as root.".to_owned()
-        }
-        _ if context.command.name == "snapshot save" && has("is a directory") => {
-            "Pass a file name, or add --every 1h to save hourly backups into this directory.".to_owned()
-        }
-        _ if has("couldn't find local name") && !args.is_given("name") => {
-            "Add --name with this member's name in --initial-cluster, and --initial-advertise-peer-urls with its URL.".to_owned()
-        }
-        _ if has("couldn't find local name") => "List all members in --initial-cluster as NAME=PEER_URL, including the one in --name.".to_owned(),
-        _ if has("but missing from --initial-") => {
-            "Set --initial-advertise-peer-urls to the URL that --initial-cluster has for the member in --name.".to_owned()
-        }
-        _ if has("etcdserver: unhealthy cluster") && context.command.first_word() == "member" => format!(
+        Error::PermissionDenied => "To see a user's permissions, run \"user get NAME --detail\" as root.".to_owned(),
+        Error::Unhealthy if context.command.first_word() == "member" => format!(
             "Too few voters are known to be connected for this change. That is normal for some seconds after a start or an \
-             election, so try again. If it persists, run \"{} doctor\".",
-            context.invocation()
+             election, so try again. If it persists, run \"{name} doctor\"."
         ),
-        _ if has("not enough started members") => {
+        Error::NotEnoughStarted => {
             "The change would leave no quorum of started members. First start or remove the members that \"member list\" shows \
              as unstarted."
                 .to_owned()
         }
-        _ if has("invalid permission type") => {
-            "The type is read, write or readwrite, and precedes the key: role grant-permission ROLE read KEY.".to_owned()
-        }
-        _ if has("not supported as output format") => return of_format(context.command),
-        _ if has("bad TTL (") => {
-            format!("The TTL must be a number of seconds{}.", in_seconds(args.positional().first()?))
-        }
-        _ => return None,
+        _ if is_etcd_error(status.message()) => return None,
+        _ => of_connection(context, status).await?,
     })
+}
+
+async fn of_no_space(context: &Context) -> String {
+    let status = member_status(context).await.unwrap_or_default();
+    let name = context.invocation();
+    if let Some(shortage) = memory_shortage(&status) {
+        return format!("The member is {shortage}: {}.", quorate_doctor::cause::SHRINK_INDEX);
+    }
+    if let Some(shortage) = disk_shortage(&status) {
+        return format!("The member is {shortage}. Run \"{name} doctor\" to check the other members.");
+    }
+    if let Some(cause) = status.errors.iter().find_map(|error| Cause::of_cluster_error(error)) {
+        return format!("The cluster {}. Run \"{name} doctor\" to check the members.", cause.problem);
+    }
+    format!(
+        "The storage quota is exhausted. To free space, run these commands in order: {}. \"{name} reclaim\" \
+         performs the steps after del. To see which keys use the space, run \"{name} usage\".",
+        free_space(status.header.map(|header| header.revision))
+    )
+}
+
+fn of_prefix_quota(context: &Context) -> String {
+    let name = context.invocation();
+    let raise = format!("To raise the limit, run \"{name} quota set\".");
+    match context.command.name {
+        "undo" => format!("{raise} Then repeat this command. Do not compact, because undo needs the history."),
+        _ => format!(
+            "Deleted keys and old revisions count until they are compacted. To see which keys use the space, run \
+             \"{name} usage PREFIX\". {raise}"
+        ),
+    }
+}
+
+/// Returns a hint for an error that the endpoint or the network may have caused.
+async fn of_connection(context: &Context, status: &Status) -> Option<String> {
+    let config = config(context, false)?;
+    let mut causes = diagnose(&config, DIAGNOSIS_TIMEOUT).await;
+    // The endpoint accepts connections, but its reply may still show what is wrong.
+    if let ([endpoint], true) = (&config.endpoints[..], causes.is_empty()) {
+        causes.extend(Cause::of_reply(status.message()).map(|cause| (endpoint.clone(), cause)));
+    }
+    describe(context, &causes, NEXT_LINE)
+}
+
+/// Returns the endpoints that turn out to be unusable within `limit`, each with its diagnosis.
+async fn diagnose(config: &Config, limit: Duration) -> Vec<(String, Cause)> {
+    // A probe explains a silent endpoint only after its dial timeout.
+    let config = &Config { dial_timeout: config.dial_timeout.min(DIAGNOSIS_TIMEOUT / 2), ..config.clone() };
+    let probes = config.endpoints.iter().map(|endpoint| async move {
+        let cause = match probe(config, endpoint).await {
+            Ok(()) => why_unhealthy(config, endpoint).await?,
+            Err(cause) => cause,
+        };
+        Some((endpoint.clone(), cause))
+    });
+    let results = join_all(probes.map(|probe| timeout(limit, probe))).await;
+    results.into_iter().filter_map(|result| result.ok().flatten()).collect()
+}
+
+/// Joins a sentence for each of the `causes` and one about the context, or returns `None` if there are no causes.
+fn describe(context: &Context, causes: &[(String, Cause)], separator: &str) -> Option<String> {
+    let sentences = causes.iter().map(|(endpoint, cause)| escape::name(format!("{endpoint} {cause}.")));
+    (!causes.is_empty()).then(|| Vec::from_iter(sentences.chain(context.target.explain())).join(separator))
 }
 
 /// The connection settings, or `None` if they are invalid or would require a password prompt.
@@ -305,13 +323,13 @@ fn config(context: &Context, as_user: bool) -> Option<Config> {
 }
 
 /// Lists the members by name, for an argument that names none of them.
-async fn member_names(context: &Context) -> Option<String> {
+async fn member_names(context: &Context) -> String {
     let listed = async {
         let client = Client::create(config(context, true)?).ok()?.silent();
         timeout(DIAGNOSIS_TIMEOUT, client.member_list(MemberListRequest { linearizable: false })).await.ok()?.ok()
     };
     let Some(mut list) = listed.await else {
-        return Some(format!("Run \"{} member list\" for the members' names and IDs.", context.invocation()));
+        return format!("Run \"{} member list\" for the members' names and IDs.", context.invocation());
     };
     list.members.sort_by(|a, b| a.name.cmp(&b.name));
     let names = list.members.iter().map(|member| match (escape::name(&member.name).as_str(), member.is_learner) {
@@ -319,7 +337,7 @@ async fn member_names(context: &Context) -> Option<String> {
         (name, true) => format!("{name} (a learner)"),
         (name, false) => name.to_owned(),
     });
-    Some(format!("The members are {}.", Vec::from_iter(names).join(", ")))
+    format!("The members are {}.", Vec::from_iter(names).join(", "))
 }
 
 /// The status of one member, or `None` if the cluster does not respond in time.
@@ -344,16 +362,15 @@ mod tests {
 
     #[test]
     fn flags_are_proposed_and_units_explained() {
-        let flags = [Flag::bool("prefix", ""), Flag::bool("prev-kv", ""), Flag::int("ttl", "10", "")];
-        let meant = |error| flag_meant(flags.iter(), error);
-        assert_eq!(meant("unknown flag: --prefx").unwrap(), "Did you mean --prefix?");
-        assert_eq!(meant("unknown shorthand flag: 'p' in -prefix").unwrap(), "Did you mean --prefix?");
-        assert_eq!(meant("unknown flag: --nonsense"), None);
+        let flags = [Flag::bool("prefix", ""), Flag::bool("prev-kv", ""), Flag::duration("every", "1h", "")];
+        let meant = |word: &str| flag_meant(flags.iter(), &Args::parse(&flags, &[word]).unwrap_err());
+        assert_eq!(meant("--prefx").unwrap(), "Did you mean --prefix?");
+        assert_eq!(meant("-prefix").unwrap(), "Did you mean --prefix?");
+        assert_eq!(meant("--nonsense"), None);
         let global = |line: &str| global_flag_meant(&crate::commands::program("quoratectl"), line.split(' '));
         assert_eq!(global("--debgu get a").unwrap(), "Did you mean --debug?");
         assert_eq!(global("--endpont a get b").unwrap(), "Did you mean --endpoints?");
         assert_eq!(global("--debug gte a --prefix"), None);
-        let unit = "invalid argument \"5\" for \"--every\" flag: time: missing unit in duration \"5\"";
-        assert_eq!(meant(unit).unwrap(), "Add a unit, for example 5s.");
+        assert_eq!(meant("--every=5").unwrap(), "Add a unit, for example 5s.");
     }
 }

@@ -117,14 +117,14 @@ impl<'a> Replay<'a> {
 
     fn cancellation(&self, response: WatchResponse) -> Failure {
         match response.cancel_reason {
-            _ if is_compacted(&response) => Failure::error(COMPACTED),
+            _ if is_compacted(&response) => Failure::refused(COMPACTED),
             reason if !self.trusts_progress && Reason::within(&reason) == Error::PermissionDenied => {
                 Failure::error(format!(
                     "{}: before etcd 3.4.31 and 3.5.13, this command must be able to read all keys",
                     Error::PermissionDenied
                 ))
             }
-            reason => Failure::error(reason),
+            reason => Failure::refused(reason),
         }
     }
 }

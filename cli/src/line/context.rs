@@ -117,16 +117,9 @@ impl Context {
     }
 }
 
-/// Creates a client without connecting. On a terminal it does not log failed calls, because hints replace those logs.
-pub(crate) fn client_of(config: Config) -> Result<Client> {
-    let client = Client::create(config)?;
-    let is_logged = !terminal::is_read_on(&std::io::stderr()) || crate::logging::debug_enabled();
-    Ok(if is_logged { client } else { client.silent() })
-}
-
 pub(crate) fn authenticated(config: Config) -> Result<Client> {
     let has_user = config.user.is_some();
-    let client = client_of(config)?.explaining();
+    let client = Client::create(config)?.explaining();
     if has_user {
         // Block here, because commands create their client synchronously.
         tokio::task::block_in_place(|| Handle::current().block_on(client.connect()))?;

@@ -38,11 +38,6 @@ impl Program {
 
     /// Prints a usage error and `help` as etcd's tools do, and returns the failure to exit with.
     pub(crate) fn refuse(&self, error: &str, help: &str) -> Failure {
-        // The rest of such a word may be a password, as in `-uroot:secret`.
-        let error = match error.split_once(" in -") {
-            Some((start, _)) if self.tool == Tool::Quoratectl && start.starts_with("unknown shorthand") => start,
-            _ => error,
-        };
         eprintln!("Error: {}\n{help}", secrets::redact(error));
         match self.tool {
             // etcdutl prints the error a second time.

@@ -71,7 +71,8 @@ impl Target {
 
     /// Fails if the chosen context cannot be used.
     pub(crate) fn check(&self) -> Result<()> {
-        self.selection.clone().map(drop)
+        let hint = "Run \"context list\" to check the contexts, or pass --context \"\" to use none.";
+        self.selection.clone().map(drop).map_err(|failure| failure.hint(hint.to_owned()))
     }
 
     /// Returns the name of the context that the command uses.
@@ -139,12 +140,6 @@ impl Target {
                  --context {name}."
             )),
         }
-    }
-
-    /// Returns a hint if the chosen context cannot be used and `error` reports that.
-    pub(crate) fn hint(&self, error: &str) -> Option<String> {
-        self.selection.as_ref().err().filter(|failure| failure.message.as_deref() == Some(error))?;
-        Some("Run \"context list\" to check the contexts, or pass --context \"\" to use none.".to_owned())
     }
 }
 

@@ -1,7 +1,8 @@
 //! Finds the member that an argument names, by its ID or by its name.
 
 use quorate_api::etcdserverpb::{Member, MemberListRequest};
-use tonic::Code;
+use quorate_core::error::Error;
+use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::failure::{Failure, Result};
@@ -20,20 +21,18 @@ pub(crate) async fn resolve(
     text: &str,
     invalid: fn(go::NumberError) -> Failure,
 ) -> Result<(Client, u64)> {
+    let not_found = || Status::not_found(Error::MemberNotFound.to_string());
     let number = id::member(text)
-        .map_err(invalid)
-        .map_err(|failure| Failure { message: failure.message.map(|message| message + &id::advice(text)), ..failure });
+        .map_err(|why| invalid(why).map_message(|message| message + &id::advice(text)).because(not_found()));
     if context.program.tool != Tool::Quoratectl || text.is_empty() || text.len() == ID_DIGITS && number.is_ok() {
         let id = number?;
         return Ok((context.client()?, id));
     }
     // A name such as `e1` is also a number.
-    let not_listed = |failure: Failure| match (&number, &failure.message) {
+    let not_listed = |failure: Failure| match &number {
         // Scripts rely on the exit code for an invalid ID.
-        (Err(Failure { code, message: Some(text) }), Some(cause)) => Failure {
-            code: *code,
-            message: Some(format!("{text}; the members cannot be listed to look it up as a name: {cause}")),
-        },
+        Err(Failure { kind, message: Some(text), .. }) => Failure { kind: *kind, ..failure }
+            .map_message(|cause| format!("{text}; the members cannot be listed to look it up as a name: {cause}")),
         _ => failure,
     };
     let client = context.client().map_err(not_listed)?;
@@ -44,10 +43,7 @@ pub(crate) async fn resolve(
     };
     // Scripts keep etcdctl's message, which is about parsing a number.
     let number = number.map_err(|failure| match is_read_on(&std::io::stderr()) {
-        true => Failure {
-            message: Some(format!("member not found: no member is named {text:?}{}", id::advice(text))),
-            ..failure
-        },
+        true => failure.map_message(|_| format!("member not found: no member is named {text:?}{}", id::advice(text))),
         false => failure,
     });
     Ok((client, choose(&members, text, number)?))
@@ -85,6 +81,6 @@ mod tests {
         let id = |text| choose(&members, text, id::member(text).map_err(|why| Failure::bad_args(why.to_string())));
         assert_eq!([id("e1"), id("e2"), id("a"), id("ff")], [Ok(0xe1), Ok(0xe1), Ok(10), Ok(0xff)]);
         assert!(id("twin").unwrap_err().message.unwrap().ends_with("one of the IDs 8, 9"));
-        assert_eq!(id("nobody").unwrap_err().code, 128);
+        assert_eq!(id("nobody").unwrap_err().code(), 128);
     }
 }

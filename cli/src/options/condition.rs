@@ -11,7 +11,7 @@ use quorate_api::mvccpb::KeyValue;
 use tonic::{Code, Status};
 
 use crate::client::{Client, is_not_executed, is_response_oversized, may_pass};
-use crate::failure::{Failure, Result, status_text};
+use crate::failure::{Failure, Kind, Result, status_text};
 use crate::flags::{Args, Flag};
 use crate::guarded::has_revision;
 use crate::line::Context;
@@ -124,12 +124,19 @@ impl Unwritten {
                 {
                     return failure;
                 }
-                Failure::unmet(format!("the condition has failed, so nothing was changed: {} {state}", go::quote(&key)))
+                Failure::new(
+                    Kind::Unmet,
+                    format!("the condition has failed, so nothing was changed: {} {state}", go::quote(&key)),
+                )
             }
-            Self::Failed(status) if is_unknown => Failure::unknown_outcome(format!(
-                "the change may or may not be applied, so read the key before you repeat it: {}",
-                status_text(&status)
-            )),
+            Self::Failed(status) if is_unknown => Failure::new(
+                Kind::UnknownOutcome,
+                format!(
+                    "the change may or may not be applied, so read the key before you repeat it: {}",
+                    status_text(&status)
+                ),
+            )
+            .because(status),
             Self::Failed(status) => status.into(),
         }
     }

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use super::read;
 use crate::client::Client;
-use crate::failure::{Failure, Result, status_text};
+use crate::failure::{Failure, Result};
 use crate::go;
 use crate::watcher::Watcher;
 
@@ -73,7 +73,7 @@ pub(super) async fn wait_for_event(
     while let Some((_, response)) = responses.recv().await {
         if response.canceled {
             return match response.compact_revision {
-                0 => Err(Failure::error(response.cancel_reason)),
+                0 => Err(Failure::refused(response.cancel_reason)),
                 _ => Ok(false),
             };
         }
@@ -81,5 +81,5 @@ pub(super) async fn wait_for_event(
             return Ok(true);
         }
     }
-    Err(Failure::error(status_text(&Status::unavailable("lost watcher waiting for delete"))))
+    Err(Status::unavailable("lost watcher waiting for delete").into())
 }

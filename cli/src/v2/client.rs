@@ -7,6 +7,7 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use quorate_client::Pool;
 use quorate_member::client::{Call, Kind, Mode, Outcome, backoff};
+use quorate_member::status::Reason;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -103,10 +104,11 @@ impl Client {
     /// Sends `request` to each endpoint in turn until one responds.
     pub(super) async fn send(&mut self, request: &Request) -> Result<Reply, Error> {
         let limit = if request.is_watch { Duration::MAX } else { self.settings.total_timeout };
+        let timed_out = |client: &Self| Err(Error::TimedOut { endpoints: client.endpoints.join(",") });
         if limit.is_zero() {
-            return Err(Error::TimedOut);
+            return timed_out(self);
         }
-        timeout(limit, self.fail_over(request)).await.unwrap_or(Err(Error::TimedOut))
+        timeout(limit, self.fail_over(request)).await.unwrap_or_else(|_| timed_out(self))
     }
 
     /// Checks, without the password, that an advertised `endpoint` leads to the cluster that has advertised it.
@@ -179,6 +181,11 @@ impl Client {
     }
 }
 
+fn is_about_leader(reason: &str) -> bool {
+    use quorate_core::error::Error::{LeaderChanged, NoLeader, NotLeader, TimeoutLeaderFailed};
+    matches!(Reason::within(reason), Reason::Error(NoLeader | NotLeader | LeaderChanged | TimeoutLeaderFailed))
+}
+
 /// Rejects a reply that reports a problem of the endpoint instead of the result of the request.
 fn check(endpoint: &str, reply: Reply) -> Result<Reply, EndpointError> {
     let fail = |stage: Stage, problem: &str| Err(stage.error(format!("client: etcd member {endpoint} {problem}")));
@@ -188,7 +195,7 @@ fn check(endpoint: &str, reply: Reply) -> Result<Reply, EndpointError> {
         // Differs from etcd, which blames the leader even if the reply names another reason, such as a full quota.
         StatusCode::INTERNAL_SERVER_ERROR | StatusCode::SERVICE_UNAVAILABLE => {
             let json = reply.json().unwrap_or_default();
-            match json["cause"].as_str().or(json["message"].as_str()).filter(|reason| !reason.contains("leader")) {
+            match json["cause"].as_str().or(json["message"].as_str()).filter(|reason| !is_about_leader(reason)) {
                 Some(reason) => fail(Stage::Sent, &format!("reports an error: {reason}")),
                 None => fail(Stage::Sent, "has no leader"),
             }

@@ -1,6 +1,6 @@
 //! Why a v2 request failed. The messages are those of etcd's v2 client, because scripts match them.
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind, timeout_text};
 
 /// etcdctl's exit code for a failed request.
 const SERVER_ERROR: u8 = 4;
@@ -12,8 +12,8 @@ pub(super) enum Error {
     Disabled,
     #[error("client: no endpoints available")]
     NoEndpoints,
-    #[error("context deadline exceeded")]
-    TimedOut,
+    #[error("{}", timeout_text(&format!("the request to {endpoints}")))]
+    TimedOut { endpoints: String },
     /// The failure of each endpoint that was tried.
     #[error("client: etcd cluster is unavailable or misconfigured{}", list(.0, "; "))]
     Cluster(Vec<EndpointError>),
@@ -58,14 +58,14 @@ impl Stage {
 impl Error {
     /// Whether no endpoint has shown whether it serves API v2.
     pub(super) fn is_unanswered(&self) -> bool {
-        matches!(self, Self::Cluster(_) | Self::TimedOut)
+        matches!(self, Self::Cluster(_) | Self::TimedOut { .. })
     }
 
     /// Whether no endpoint could be reached.
     pub(super) fn is_connection_error(&self) -> bool {
         match self {
             Self::Cluster(errors) => errors.iter().all(|error| error.stage == Stage::Unreachable),
-            other => matches!(other, Self::TimedOut),
+            other => matches!(other, Self::TimedOut { .. }),
         }
     }
 
@@ -79,7 +79,7 @@ impl Error {
             ),
             _ => format!("Error:  {self}"),
         };
-        Failure { code: SERVER_ERROR, message: Some(text) }
+        Failure::new(Kind::Exit(SERVER_ERROR), text)
     }
 }
 

@@ -78,6 +78,9 @@ async fn is_healthy(settings: &Settings, url: &str) -> std::result::Result<bool,
     let settings = &Settings { credentials: None, ..settings.clone() };
     let request = Request::new(Method::GET, "/health");
     let reply = tokio::time::timeout(settings.total_timeout, http::send(settings, url, &request)).await;
-    let json = reply.map_err(|_| Error::TimedOut)?.map_err(|error| Error::Other(error.text))?.json()?;
+    let json = reply
+        .map_err(|_| Error::TimedOut { endpoints: url.to_owned() })?
+        .map_err(|error| Error::Other(error.text))?
+        .json()?;
     Ok(json["health"] == "true" || json["health"] == true)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::client::Config;
 use crate::contexts::parent::Parent;
 use crate::contexts::selection;
-use crate::failure::{Failure, Result};
+use crate::failure::{self, Failure, Result};
 use crate::flags::Args;
 use crate::global::{GLOBAL_FLAGS, config, variable_of};
 use crate::tool::Tool;
@@ -80,7 +80,7 @@ pub(super) fn read(tool: Tool, flags: &Args, vars: &BTreeMap<String, String>, wo
             v3.set(flag, value.to_owned()).map_err(Failure::error)?;
         }
     }
-    let config = config(tool, &v3).map_err(|failure| Failure { code: 1, ..failure })?;
+    let config = config(tool, &v3).map_err(|failure| Failure { kind: failure::Kind::Error, ..failure })?;
     let credentials = match setting("username") {
         Some(name) if !name.contains(':') => Some(format!("{name}:{}", prompt::password("Password: ")?)),
         both => both.filter(|both| !both.starts_with(':')).map(str::to_owned),

@@ -191,7 +191,7 @@ async fn commands_reach_the_cluster_of_the_chosen_context() {
     assert!(home.on_terminal("status").starts_with("Context: one ("));
     let conflict = format!("{variable} --endpoints a:1 get k");
     assert!(home.on_terminal(&conflict).starts_with("Error: both --endpoints and ETCDCTL_ENDPOINTS are set"));
-    home.check(&conflict, 1, r#"{"level":"fatal","#);
+    home.check(&conflict, 1, "Error: both --endpoints and ETCDCTL_ENDPOINTS are set");
     assert!(home.on_terminal(&conflict).contains("To switch between clusters"));
     assert!(!home.on_terminal(&format!("{variable} ETCDCTL_HEX=true --hex get k")).contains("Hint"));
     home.check(&format!("{variable} context show"), 0, "unset ETCDCTL_ENDPOINTS");
@@ -300,7 +300,7 @@ fn mistakes_are_refused_and_change_nothing() {
     home.check("del k", 128, "good.toml: line 2: unknown setting");
     home.check("context list", 1, "good.toml: line 2");
     home.run("version", 0);
-    home.check("--endpoints unix://none --command-timeout 1ms get k", 1, "deadline exceeded");
+    home.check("--endpoints unix://none --command-timeout 1ms get k", 1, "the request to unix://none timed out");
     home.run("context delete good", 0);
 }
 

@@ -9,11 +9,12 @@ use quorate_api::quorate::archive::v1::{
 use quorate_member::archive::{Job, WallTime};
 use tonic::Code;
 
+use crate::client::Client;
 use crate::doctor::{Cluster, Member};
 use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::json::Object;
-use crate::line::{Context, client_of};
+use crate::line::Context;
 use crate::members::examine::{examine_all, only_cluster};
 use crate::print::{Show, Style, Text};
 use crate::progress::Progress;
@@ -73,7 +74,7 @@ pub(crate) async fn end_encryption(context: &Context) -> Result<()> {
 async fn order(context: &Context, job: Job) -> Result<JobResponse> {
     context.no_arguments(&format!("{} takes no URL: name the cluster with --endpoints", context.command.name))?;
     context.check_format()?;
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = Arc::new(Client::create(context.config()?)?.silent());
     let _progress = Progress::endless("waiting for the leader");
     let cluster = only_cluster(examine_all(&client).await.0)?;
     let leader = cluster.leader().and_then(|(id, _)| cluster.members.iter().find(|member| member.id == id));

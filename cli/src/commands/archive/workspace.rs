@@ -46,7 +46,7 @@ impl Workspace {
             for _ in (0..REMOVALS_MAX).take_while(|_| path.exists()) {
                 let _ = std::fs::remove_dir_all(&path);
             }
-            std::process::exit(end_by(signal).code.into());
+            std::process::exit(end_by(signal).code().into());
         });
         Ok(Self { path, scratch, exit_on_signal: task.abort_handle() })
     }

@@ -15,7 +15,7 @@ use super::EXPIRED;
 use crate::child::{exit_code, exit_text};
 use crate::client::Client;
 use crate::escape;
-use crate::failure::{Failure, Result, status_text};
+use crate::failure::{Failure, Kind, Result, status_text};
 use crate::flags::Word;
 use crate::line::Context;
 use crate::session::guard::{Guard, Order, Outcome};
@@ -95,7 +95,8 @@ impl Held<'_> {
             Err(status) => Err(Failure::error(format!(
                 "the program has succeeded, but the cluster has not confirmed that the lock was still held: {}",
                 status_text(&status)
-            ))),
+            ))
+            .because(status)),
         }
     }
 }
@@ -103,5 +104,5 @@ impl Held<'_> {
 /// Turns the program's wait status into the result of `lock`.
 fn check(status: i32) -> Result<()> {
     let status = ExitStatus::from_raw(status);
-    if status.success() { Ok(()) } else { Err(Failure { code: exit_code(status), message: Some(exit_text(status)) }) }
+    if status.success() { Ok(()) } else { Err(Failure::new(Kind::Exit(exit_code(status)), exit_text(status))) }
 }

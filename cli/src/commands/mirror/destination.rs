@@ -171,5 +171,5 @@ fn unsettled(status: &Status, lacks_permission: bool) -> Failure {
         text += ". To continue after such a write, make-mirror needs permission to read and write both the mirrored keys and ";
         text += FENCE;
     }
-    Failure::error(text)
+    Failure::error(text).because(status.clone())
 }

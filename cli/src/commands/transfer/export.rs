@@ -6,8 +6,10 @@ use std::path::Path;
 
 use quorate_api::etcdserverpb::RangeRequest;
 use quorate_api::mvccpb::KeyValue;
+use quorate_member::status::{COMPACTED, Reason};
 use rustix::fs::{FileType, fstat};
 use tokio::runtime::Handle;
+use tonic::Status;
 
 use super::write::Writer;
 use super::{Entry, keys};
@@ -209,7 +211,7 @@ impl Export {
             }),
             Source::Cluster(history) => Handle::current().block_on(async {
                 let (mut pages, mut ttls) = (history.pages(self.revision), BTreeMap::from([(0, 0)]));
-                while let Some(page) = pages.next().await.map_err(|status| explain_compaction(status.into()))? {
+                while let Some(page) = pages.next().await.map_err(explain_compaction)? {
                     let unknown = page.iter().filter(|kv| !ttls.contains_key(&kv.lease) && self.keys.contains(&kv.key));
                     let unknown = Vec::from_iter(BTreeSet::from_iter(unknown.map(|kv| kv.lease)));
                     let leases = history.client.lease_ttls(unknown).await.map_err(Failure::from)?;
@@ -224,9 +226,9 @@ impl Export {
     }
 }
 
-fn explain_compaction(failure: Failure) -> Failure {
-    if !failure.message.as_ref().is_some_and(|message| message.ends_with("has been compacted")) {
-        return failure;
+fn explain_compaction(status: Status) -> Failure {
+    if Reason::of(status.message()) != COMPACTED {
+        return status.into();
     }
     Failure::error(
         "the export is incomplete, because its revision was compacted before the end. Run it again, or run \

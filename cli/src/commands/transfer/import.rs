@@ -23,7 +23,7 @@ use super::read::{self, Contents, Selection};
 use super::report::{Action, Report, Step};
 use super::{Entry, keys, preamble};
 use crate::client::{Client, may_pass};
-use crate::failure::{Failure, Result, status_text};
+use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::guarded::{ACCEPT_SKIPPED, RETRIES_MAX, TXN_BYTES, guarded, is_too_large, round_keys};
 use crate::history::is_same;
@@ -89,10 +89,9 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
     let entries = spool.into_entries().map_err(|error| spool_failure(&error))?;
     let result = import.run(entries, if is_single { 1 } else { max_keys }, &progress).await;
     drop(progress);
-    result.map_err(|failure| {
-        let advice = "\nThe import is incomplete. Fix the cause, then run the same command again to continue.";
-        let advice = if import.has_sent_write.load(Ordering::Relaxed) { advice } else { "" };
-        Failure { message: failure.message.map(|message| message + advice), ..failure }
+    result.map_err(|failure| match import.has_sent_write.load(Ordering::Relaxed) {
+        true => failure.and("The import is incomplete. Fix the cause, then run the same command again to continue."),
+        false => failure,
     })?;
     let summary = import.report.summary(policy);
     if !import.print(&summary)? {
@@ -150,8 +149,7 @@ async fn check_connection(client: &Client, key: &[u8]) -> Result<()> {
 }
 
 fn failure_at(key: &[u8], status: Status) -> Failure {
-    let text = format!("{} (at the key {})", status_text(&status), escape::name(key));
-    Failure { message: Some(text), ..status.into() }
+    Failure::from(status).map_message(|text| format!("{text} (at the key {})", escape::name(key)))
 }
 
 /// Reads the whole file.

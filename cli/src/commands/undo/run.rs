@@ -171,7 +171,8 @@ impl<'a> Run<'a> {
                 let (key, error) = (escape::name(key), status_text(&status));
                 return Err(Failure::error(format!(
                     "{error}: delete {key} yourself, because it was restored just after another client had deleted it"
-                )));
+                ))
+                .because(status));
             }
             tokio::time::sleep(backoff(failures)).await;
             failures += 1;

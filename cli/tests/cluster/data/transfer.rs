@@ -199,7 +199,7 @@ fn an_unreachable_cluster_is_reported_as_by_get() {
         let output = quoratectl("unix://none", &words).output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{line}: {error}");
-        assert!(error.contains("unix://none") && error.ends_with("Error: context deadline exceeded\n"), "{error}");
+        assert!(error.starts_with("Error: the request to unix://none timed out after 500ms"), "{error}");
     }
 }
 

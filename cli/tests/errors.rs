@@ -1,0 +1,68 @@
+//! Under its own name, quoratectl gives a script one plain error. Under the name etcdctl, it keeps etcdctl's output.
+
+use std::path::Path;
+
+use rustix::process::Signal;
+
+use crate::processes::{Cluster, as_etcdctl, command, quoratectl};
+
+/// Runs `line` with `ETCDCTL_API=3`, as tutorials do. Returns the exit code and the lines of stderr.
+fn run(program: &Path, endpoints: &str, line: &str) -> (i32, Vec<String>) {
+    let output =
+        command(program, endpoints, &Vec::from_iter(line.split(' '))).env("ETCDCTL_API", "3").output().unwrap();
+    let lines = String::from_utf8_lossy(&output.stderr).lines().map(str::to_owned).collect();
+    (output.status.code().unwrap(), lines)
+}
+
+/// Returns the only line that quoratectl prints on stderr before it exits with `expected_code`.
+fn error(endpoints: &str, line: &str, expected_code: i32) -> String {
+    let (code, mut lines) = run(quoratectl(), endpoints, line);
+    assert_eq!((code, lines.len()), (expected_code, 1), "{line}: {lines:?}");
+    lines.remove(0)
+}
+
+#[test]
+fn a_dead_endpoint_is_named_with_its_remedy() {
+    let dead = format!("127.0.0.1:{}", quorate_launcher::free_port().unwrap());
+    let timed_out =
+        format!("the request to {dead} timed out after 500ms (dial tcp {dead}: connect: connection refused)");
+    let remedy = format!("{dead} refuses connections: start the server, or correct the address.");
+    let error = |line, code| error(&dead, &format!("--command-timeout=500ms {line}"), code);
+    assert_eq!(error("put a 1", 1), format!("Error: {timed_out}. {remedy}"));
+    assert_eq!(error("--user=root:pw get a", 2), format!("Error: {timed_out}. {remedy}"));
+    assert_eq!(error("lease grant 5", 1), format!("Error: failed to grant lease ({timed_out}). {remedy}"));
+
+    let (code, lines) = run(as_etcdctl(), &dead, "--command-timeout=500ms put a 1");
+    let [variable, retry, last] = &lines[..] else { panic!("{lines:?}") };
+    assert!(variable.contains(r#""msg":"unrecognized environment variable""#), "{variable}");
+    assert!(retry.contains(r#""msg":"retrying of unary invoker failed""#) && retry.contains("latest balancer error"));
+    assert_eq!((code, last.as_str()), (1, "Error: context deadline exceeded"));
+}
+
+#[test]
+#[ignore = "slow: waits for an election timeout"]
+fn a_cluster_without_quorum_is_diagnosed() {
+    let cluster = Cluster::start(3);
+    cluster.members[1..].iter().for_each(|member| member.signal(Signal::KILL).unwrap());
+    let [survivor, dead, _] = &cluster.endpoints[..] else { unreachable!() };
+    let get = error(&cluster.endpoints.join(","), "get a", 1);
+    assert!(get.contains(&format!("{survivor} has no leader")) && get.contains("start a majority"), "{get}");
+    assert!(get.contains(&format!("{dead} refuses connections")) && !get.contains("take effect"), "{get}");
+    let put = error(survivor, "--command-timeout=2s put a 1", 1);
+    let expected = format!("Error: the request to {survivor} timed out after 2s, and may still take effect. ");
+    assert!(put.starts_with(&expected) && put.contains("has no leader"), "{put}");
+}
+
+#[test]
+fn a_refused_login_is_one_line() {
+    let cluster = Cluster::start(1);
+    let endpoint = &cluster.endpoints[0];
+    for line in ["user add root:right", "role add root", "user grant-role root root", "auth enable"] {
+        assert_eq!(run(quoratectl(), endpoint, line), (0, Vec::new()), "{line}");
+    }
+    let refusal = "Error: etcdserver: authentication failed, invalid user ID or password";
+    assert_eq!(error(endpoint, "--user=root:wrong get a", 2), refusal);
+    assert_eq!(error(endpoint, "get a", 1), "Error: etcdserver: user name is empty");
+    let (_, logged) = run(quoratectl(), endpoint, "--debug get a");
+    assert!(logged.iter().any(|line| line.contains("retrying of unary invoker failed")), "{logged:?}");
+}
