@@ -6,6 +6,7 @@ mod dialler;
 mod discovery;
 mod overlap;
 mod pieces;
+mod timeout;
 
 use std::fmt;
 use std::future::Future;
@@ -17,9 +18,10 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_api::etcdserverpb::AuthenticateRequest;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_client::Pool;
-use quorate_client::grpc::{outcome, unsent};
-use quorate_member::client::{Call, Kind, Link, Mode, Outcome};
-use quorate_member::v2::backup::BACKUP_DENIED;
+use quorate_client::grpc::{is_unsent, outcome, unsent};
+use quorate_core::error::Error;
+use quorate_member::client::{self as policy, Call, Kind, Link, Mode, Outcome};
+use quorate_member::status::Reason;
 use tokio::time::{sleep, timeout};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
@@ -29,13 +31,15 @@ use self::dialler::Dialler;
 pub(crate) use self::discovery::Refusal;
 use self::discovery::Scope;
 pub(crate) use self::overlap::overlapping;
+use self::timeout::Awaiting;
+pub(crate) use self::timeout::TimedOut;
 use crate::cause::tell_why_waiting;
 pub use crate::client_config::Config;
 pub(crate) use crate::client_config::{address, uses_tls};
 use crate::connection::Channel;
-use crate::failure::{Failure, NOT_AUTHENTICATED, rpc_error};
+use crate::failure::{Failure, login_failed, rpc_error};
 use crate::json::{self, object};
-use crate::progress;
+use crate::{progress, terminal};
 
 /// The maximum number of times that a call is retried after a new login.
 pub(crate) const REFUSALS_MAX: u32 = 10;
@@ -54,7 +58,7 @@ pub struct NoEndpoints;
 
 impl From<NoEndpoints> for Failure {
     fn from(error: NoEndpoints) -> Self {
-        Self::bad_connection(error.to_string())
+        Self::bad_connection(error)
     }
 }
 
@@ -215,7 +219,7 @@ impl Client {
                 Err(status) => status,
             };
             if login.failed(self.outcome(&status)).is_none() {
-                return Err(not_authenticated(status));
+                return Err(login_failed(status));
             }
             progress.retry(&attempt, Outcome::NotExecuted, status).await?;
         }
@@ -244,7 +248,7 @@ impl Client {
                 match self.answered(AuthClient::new(attempt).authenticate(request)).await {
                     Ok(response) => Ok(Some(response.into_inner().token)),
                     // Without authentication, calls need no token.
-                    Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
+                    Err(status) if Reason::of(status.message()) == Error::AuthNotEnabled => Ok(None),
                     Err(status) => Err(status),
                 }
             }
@@ -335,20 +339,18 @@ impl Client {
             }
         };
         let result = timeout(self.config.command_timeout.unwrap_or(Duration::MAX), attempts).await;
-        (progress.call.failures(), result.unwrap_or_else(|_| Err(self.timed_out(progress))))
+        (progress.call.failures(), result.unwrap_or_else(|_| Err(self.give_up(kind, progress))))
     }
 
     /// Whether `error` means that the server refused the caller without executing the request, and may accept the caller
     /// after a new login. The error may be the reason of a cancelled watch, which starts with the gRPC code.
     pub(crate) fn needs_login(&self, error: &str, had_token: bool) -> bool {
-        if error == BACKUP_DENIED {
-            return self.config.user.is_some() && !self.sends_password.swap(true, Ordering::Relaxed);
-        }
-        match error.rsplit_once("etcdserver: ").map(|(_, text)| text) {
-            Some("invalid auth token") => self.config.user.is_some(),
+        match Reason::within(error) {
+            Reason::BackupDenied => self.config.user.is_some() && !self.sends_password.swap(true, Ordering::Relaxed),
+            Reason::Error(Error::InvalidAuthToken) => self.config.user.is_some(),
             // Authentication was enabled after the client connected.
-            Some("user name is empty") => self.config.user.is_some() && !had_token,
-            Some("revision of auth store is old") => true,
+            Reason::Error(Error::UserEmpty) => self.config.user.is_some() && !had_token,
+            Reason::Error(Error::AuthOldRevision) => true,
             _ => false,
         }
     }
@@ -360,31 +362,26 @@ impl Client {
     }
 
     /// The error for a call that timed out. It is marked as unsent if no attempt was in flight.
-    fn timed_out(&self, Progress { last_error, unanswered, .. }: Progress) -> Status {
-        let caused_by = |text: String, source: Arc<dyn std::error::Error + Send + Sync>| {
-            let mut status = Status::deadline_exceeded(format!("latest balancer error: {text}"));
-            status.set_source(source);
-            status
+    fn give_up(&self, kind: Kind, Progress { last_error, unanswered, .. }: Progress) -> Status {
+        let awaiting = match unanswered {
+            None => Awaiting::Endpoint,
+            Some(_) if kind == Kind::Write => Awaiting::Write,
+            Some(_) => Awaiting::Read,
         };
-        let dial_error = self.dialler.last_error().clone().filter(|_| unanswered.is_none());
-        let status = match (dial_error, last_error) {
-            (Some(error), _) => caused_by(error.to_string(), error),
-            (None, Some(status)) => caused_by(rpc_error(&status), Arc::new(status)),
-            (None, None) => Status::deadline_exceeded("context deadline exceeded"),
-        };
+        let status = self.timeout_status(awaiting, last_error);
         match unanswered {
             Some(attempt) => {
                 attempt.discard();
                 status
             }
-            None if self.config.user.is_some() => not_authenticated(unsent(status)),
+            None if self.config.user.is_some() => login_failed(unsent(status)),
             None => unsent(status),
         }
     }
 
-    /// Logs a failed call on stderr, as etcd's client does.
+    /// Logs a failed call on stderr, as etcd's client does. Under the name quoratectl, that needs `--debug`.
     fn warn(&self, attempt: u32, status: &Status) {
-        if !self.warns {
+        if !self.warns || terminal::is_enabled() && !crate::logging::debug_enabled() {
             return;
         }
         let line = object! {
@@ -407,22 +404,10 @@ pub(crate) fn basic_authorization(credentials: &str) -> String {
 
 /// Whether a call that failed with `status` may succeed later.
 pub(crate) fn may_pass(status: &Status) -> bool {
-    let is_cut = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled | Code::Unknown);
-    is_not_executed(status)
-        || outcome(status) == Outcome::Unknown
-        || is_cut && !status.message().starts_with("etcdserver: ")
+    is_unsent(status) || policy::may_pass(status.code().into(), status.message())
 }
 
 /// Whether a write that failed with `status` has had no effect, and may succeed later.
 pub(crate) fn is_not_executed(status: &Status) -> bool {
-    // A learner keeps refusing.
-    outcome(status) == Outcome::NotExecuted && status.code() != Code::FailedPrecondition
-        || outcome(status) == Outcome::Paused
-        || status.message() == "etcdserver: too many requests"
-}
-
-/// Marks `status` as a failure to log in.
-fn not_authenticated(mut status: Status) -> Status {
-    status.metadata_mut().insert(NOT_AUTHENTICATED, tonic::metadata::MetadataValue::from_static("true"));
-    status
+    is_unsent(status) || policy::is_not_executed(status.code().into(), status.message())
 }

@@ -12,7 +12,9 @@ use std::sync::Arc;
 
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_api::etcdserverpb::{self as pb, DowngradeRequest};
+use quorate_core::error::Error;
 use quorate_etcd::peer::Version;
+use quorate_member::status::Reason;
 use serde_json::Value;
 
 use self::instructions::Shell;
@@ -22,7 +24,7 @@ use crate::client::{Client, Config};
 use crate::doctor::{self, Cluster};
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::line::{Context, client_of};
+use crate::line::Context;
 use crate::members::examine::{Records, catch_up, examine_all, only_cluster, reports};
 use crate::migration::plan::{Plan, Step, needs_hashes, next_step};
 use crate::migration::report::{Report, fetch_reports};
@@ -42,7 +44,7 @@ pub(super) async fn status(context: &Context) -> Result<()> {
     if let Some(missing) = data_dir.as_ref().filter(|path| !path.is_dir()) {
         return Err(Failure::bad_args(format!("--etcd-data-dir: {} is not a directory", missing.display())));
     }
-    let client = Arc::new(client_of(context.config()?)?.silent());
+    let client = Arc::new(Client::create(context.config()?)?.silent());
     let progress = Progress::endless("checking the members");
     let http_endpoints = http_endpoints(client.config(), context.args.strings("http-endpoints")).await?;
     let (examined, records) = examine_all(&client).await;
@@ -207,9 +209,9 @@ async fn is_downgrading(
     let request = DowngradeRequest { action: DowngradeAction::Validate.into(), version: "3.4".to_owned() };
     match client.at(&voter.endpoint).downgrade(request).await {
         Ok(_) => Ok(false),
-        Err(status) if status.message().contains("downgrade job in progress") => Ok(true),
+        Err(status) if Reason::within(status.message()) == Error::DowngradeInProcess => Ok(true),
         // The cluster's version is below 3.5, which is an obstacle of its own.
-        Err(status) if status.message().contains("invalid downgrade target version") => Ok(false),
+        Err(status) if Reason::within(status.message()) == Error::InvalidDowngradeTargetVersion => Ok(false),
         Err(status) => Err(status),
     }
 }

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use quorate_api::mvccpb::Event;
+use quorate_core::error::Error;
+use quorate_member::status::COMPACTED;
 use tokio::sync::mpsc;
 
 use crate::child::{exit_text, start_text};
@@ -20,7 +22,7 @@ use crate::options::values::{DECODE, Decoder, MANAGED_FIELDS};
 use crate::print::{WatchEvents, type_name, write_stdout};
 use crate::script::{self, INPUT_MAX, Script};
 use crate::tool::Tool;
-use crate::watcher::Watcher;
+use crate::watcher::{Watcher, is_compacted};
 use crate::{go, words};
 
 /// The flags of one watch.
@@ -33,8 +35,6 @@ const FLAGS: &[Flag] = &[
 ];
 
 pub(super) const COMMAND_FLAGS: &[Flag] = &joined::<{ FLAGS.len() + 2 }>(FLAGS, &[DECODE, MANAGED_FIELDS]);
-
-const PREFIX_WITH_END: &str = "`range_end` and `--prefix` are mutually exclusive";
 
 /// A watch, and the command to run for each of its events.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,7 +53,7 @@ pub(super) async fn watch(context: &Context) -> Result<()> {
             ));
         }
         true => None,
-        false => Some(wanted(&context.args, &context.vars)?),
+        false => Some(wanted(&context.args, &context.vars).map_err(Failure::bad_args)?),
     };
     let decoder = Decoder::new(context)?;
     let (watcher, mut responses) = Watcher::start(Arc::new(context.client()?));
@@ -137,10 +137,10 @@ async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsStr
                     execs.push(wanted.exec);
                     watcher.create(wanted.request).await;
                 }
-                Err(Failure { message: Some(why), .. }) if why == PREFIX_WITH_END || lacks_only_the_key => {
+                Err(why) if why == Misuse::PrefixWithEnd || lacks_only_the_key => {
                     eprintln!("Invalid command {line} ({why})");
                 }
-                Err(failure) => return Err(failure),
+                Err(why) => return Err(Failure::bad_args(why)),
             }
         }
         Some(_) => eprintln!("Invalid command {line} (only support watch)"),
@@ -148,29 +148,41 @@ async fn command(context: &Context, watcher: &Watcher, execs: &mut Vec<Vec<OsStr
     Ok(())
 }
 
+/// Why the arguments do not describe a watch. The messages are etcdctl's.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Misuse {
+    #[error("bad number of arguments (found separator --, but no commands)")]
+    NoProgram,
+    #[error("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}", go::quote(.0.as_bytes()))]
+    EndWithoutKey(String),
+    #[error("bad number of arguments")]
+    NoKey,
+    #[error("bad number of arguments (found conflicting environment key)")]
+    TwoKeys,
+    #[error("`range_end` and `--prefix` are mutually exclusive")]
+    PrefixWithEnd,
+}
+
 /// Builds the watch from the arguments and the environment.
-fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> Result<Wanted> {
+fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> std::result::Result<Wanted, Misuse> {
     let var = |name: &str| vars.get(name).map_or("", String::as_str);
     let (env_key, env_end) = (var("ETCDCTL_WATCH_KEY"), var("ETCDCTL_WATCH_RANGE_END"));
     let (words, exec) = args.split_at_dash();
     if exec.is_some_and(<[_]>::is_empty) {
-        return Err(Failure::bad_args("bad number of arguments (found separator --, but no commands)"));
+        return Err(Misuse::NoProgram);
     }
     if env_key.is_empty() && !env_end.is_empty() {
-        let end = go::quote(env_end.as_bytes());
-        return Err(Failure::bad_args(format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end}")));
+        return Err(Misuse::EndWithoutKey(env_end.to_owned()));
     }
     let (key, end) = match words {
         [] if !env_key.is_empty() => (env_key.as_bytes(), env_end.as_bytes()),
-        [] => return Err(Failure::bad_args("bad number of arguments")),
-        _ if !env_key.is_empty() => {
-            return Err(Failure::bad_args("bad number of arguments (found conflicting environment key)"));
-        }
+        [] => return Err(Misuse::NoKey),
+        _ if !env_key.is_empty() => return Err(Misuse::TwoKeys),
         [key] => (key.as_slice(), &b""[..]),
         [key, end, ..] => (key.as_slice(), end.as_slice()),
     };
     let (key, range_end) = match args.bool("prefix") {
-        true if words.len() == 2 || !end.is_empty() => return Err(Failure::bad_args(PREFIX_WITH_END)),
+        true if words.len() == 2 || !end.is_empty() => return Err(Misuse::PrefixWithEnd),
         true => prefix_range(key),
         false => (Bytes::copy_from_slice(key), Bytes::copy_from_slice(end)),
     };
@@ -189,11 +201,9 @@ fn wanted(args: &Args, vars: &BTreeMap<String, String>) -> Result<Wanted> {
 async fn show(context: &Context, decoder: Decoder, response: WatchResponse, exec: &[OsString]) -> Result<()> {
     if response.canceled {
         let reason = match (response.cancel_reason.as_str(), response.compact_revision) {
-            ("", 0) => "etcdserver: mvcc: required revision is a future revision",
-            ("" | "mvcc: required revision has been compacted", _) => {
-                "etcdserver: mvcc: required revision has been compacted"
-            }
-            (reason, _) => reason,
+            ("", 0) => Error::FutureRevision.to_string(),
+            _ if is_compacted(&response) => COMPACTED.to_string(),
+            (reason, _) => reason.to_owned(),
         };
         eprintln!("watch was canceled ({reason})");
     }
@@ -253,7 +263,7 @@ mod tests {
     fn parse(words: &[&str], vars: &[(&str, &str)]) -> Result<Wanted> {
         let words: Vec<String> = words.iter().map(|w| (*w).to_owned()).collect();
         let vars = vars.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        wanted(&Args::parse(FLAGS, &words).unwrap(), &vars)
+        wanted(&Args::parse(FLAGS, &words).unwrap(), &vars).map_err(Failure::bad_args)
     }
 
     #[test]
