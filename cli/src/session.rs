@@ -119,7 +119,7 @@ impl Session {
     pub(crate) async fn lost(&self, claim: Option<&Claim>) -> Loss {
         let key_lost = async {
             match claim {
-                Some(claim) => claim.lost(&self.client).await,
+                Some(claim) => claim.lost(&self.client, self.renewals.clone()).await,
                 None => pending().await,
             }
         };

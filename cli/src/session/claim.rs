@@ -4,12 +4,13 @@ use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_api::etcdserverpb::WatchCreateRequest;
+use quorate_api::etcdserverpb::{LeaseTimeToLiveRequest, WatchCreateRequest};
 use quorate_api::mvccpb::{Event, KeyValue};
 use quorate_member::client::backoff;
+use tokio::sync::watch;
 use tonic::{Code, Status};
 
-use super::read;
+use super::{Renewal, read};
 use crate::client::Client;
 use crate::failure::{Failure, Result, status_text};
 use crate::go;
@@ -37,7 +38,7 @@ impl Claim {
     }
 
     /// Waits until the claim is lost. It outlasts failed calls, because only the lease limits an outage.
-    pub(super) async fn lost(&self, client: &Arc<Client>) {
+    pub(super) async fn lost(&self, client: &Arc<Client>, renewals: watch::Receiver<Renewal>) {
         let mut checked = self.revision;
         let mut failures = 0;
         loop {
@@ -50,14 +51,27 @@ impl Claim {
                 Ok(None) => return,
                 Err(status) if status.code() == Code::PermissionDenied => {
                     let key = go::quote(&self.key);
-                    eprintln!("Warning: the user may not read {key}, so this command will not notice its deletion.");
-                    return pending().await;
+                    eprintln!("Warning: the user may not read {key}, so this command checks it only at each renewal.");
+                    return self.detached(client, renewals).await;
                 }
                 Err(_) => {}
             }
             tokio::time::sleep(backoff(failures)).await;
             failures = failures.saturating_add(1);
         }
+    }
+
+    /// Waits until the key has left the lease, and checks that after each renewal. This works for a user who may not read
+    /// the key, because a server refuses to list the keys of a lease only while such a key is among them.
+    async fn detached(&self, client: &Client, mut renewals: watch::Receiver<Renewal>) {
+        while renewals.changed().await.is_ok() {
+            let listed = client.lease_time_to_live(LeaseTimeToLiveRequest { id: self.lease, keys: true }).await;
+            if listed.is_ok_and(|lease| !lease.keys.contains(&self.key)) {
+                return;
+            }
+        }
+        // The session reports the loss of the lease.
+        pending().await
     }
 }
 

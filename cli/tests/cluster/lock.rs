@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, test_kill_process};
 
 use super::command::{Going, OnTerminal, quoratectl, run, wait_for};
 use super::server::Server;
-use super::undo::{Shell, on_quorate};
+use super::undo::{Shell, on_both, on_etcd, on_quorate};
 
 /// A program that ignores SIGTERM, as does its daemon. It prints its lock's key, its parent, and both process IDs.
 const STUBBORN: &str = "trap '' TERM; daemon=$(sleep 120 >/dev/null 2>&1 & echo $!); \
@@ -89,18 +89,27 @@ async fn a_program_that_ends_during_an_outage_succeeds() {
     assert_eq!((lock.wait(), run(&server.endpoint, &["get", "l/", "--prefix"]).1), (0, String::new()));
 }
 
-#[test]
-fn a_user_who_may_only_write_keeps_a_registration() {
-    let scenario = |shell: Shell| {
-        shell.ok("user add root:pw; user add w:pw; role add w; role grant-permission w write k; user grant-role w w");
-        shell.ok("auth enable");
+on_both! {
+    a_user_who_may_only_write_keeps_a_key_until_it_is_taken [];
+}
+
+fn a_user_who_may_only_write_keeps_a_key_until_it_is_taken(shell: Shell) {
+    shell.ok("user add root:pw; user add w:pw; role add w; role grant-permission w write k --prefix");
+    shell.ok("user grant-role w w; auth enable");
+    let [(mut kept, _), deleted, replaced] = ["k1", "k2", "k3"].map(|key| {
         let errors = tempfile::NamedTempFile::new().unwrap();
-        let words = ["put", "k", "v", "--ttl=600", "--keep-alive", "--user=w:pw"];
-        let mut put = Going::with_errors(shell.0, &words, File::create(&errors).unwrap().into());
-        wait_for(errors.path(), "will not notice its deletion");
-        assert_eq!(put.end(Signal::TERM), 0);
-    };
-    on_quorate(scenario, &[]);
+        let words = ["put", key, "v", "--ttl=10", "--keep-alive", "--user=w:pw"];
+        let put = Going::with_errors(shell.0, &words, File::create(&errors).unwrap().into());
+        wait_for(errors.path(), "checks it only at each renewal");
+        (put, errors)
+    });
+    shell.ok("del k2 --user=w:pw; put k3 other --user=w:pw");
+    for (mut put, errors) in [deleted, replaced] {
+        wait_for(errors.path(), "its key was deleted or replaced");
+        assert_eq!(put.wait(), 1);
+    }
+    // The first holder has checked its key before the others.
+    assert_eq!(kept.end(Signal::TERM), 0);
 }
 
 #[test]
