@@ -17,6 +17,7 @@ use quorate_api::mvccpb::event::EventType;
 use self::destination::{Change, Destination, FENCE};
 use crate::cause::tell_why_waiting;
 use crate::client::{ANSWER_TIMEOUT, Client, Config};
+use crate::client_config::has_user;
 use crate::confirm;
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
@@ -27,6 +28,7 @@ use crate::line::Context;
 use crate::print::write_stdout;
 use crate::progress::Progress;
 use crate::prompt;
+use crate::tool::Tool;
 use crate::watcher::{Watcher, is_compacted};
 
 pub(super) const FLAGS: &[Flag] = &[
@@ -93,6 +95,9 @@ async fn report(copied: &AtomicU64) -> Result<()> {
 /// The client settings for the destination: the source's timeouts and size limits, and the `--dest-*` flags.
 fn destination_config(context: &Context, endpoint: &str) -> Result<Config> {
     let args = &context.args;
+    if context.program.tool == Tool::Quoratectl && has_user(endpoint) {
+        return Err(Failure::bad_args("the destination must not name a user: pass --dest-user"));
+    }
     let mut global = Args::parse(GLOBAL_FLAGS, &[] as &[&str]).map_err(Failure::bad_args)?;
     let mut set = |name: &str, value: &str| {
         let flag = GLOBAL_FLAGS.iter().find(|flag| flag.name == name).expect("a global flag");

@@ -245,6 +245,12 @@ fn known(context: &Context, error: &str) -> Option<String> {
             _ => return None,
         }
         .to_owned(),
+        _ if context.command.name == "make-mirror" && has("etcdserver: user name is empty") => {
+            "Authentication is enabled. Log in with --user NAME at the source, and --dest-user NAME at the destination.".to_owned()
+        }
+        _ if context.command.name == "make-mirror" && has("etcdserver: authentication failed") => {
+            "Check the login at the source, and --dest-user and --dest-password at the destination.".to_owned()
+        }
         _ if has("etcdserver: user name is empty") => {
             "Authentication is enabled. Log in with --user NAME.".to_owned()
         }
