@@ -280,7 +280,8 @@ impl Paths {
     fn explain(&self, reason: Reason) -> Reason {
         match (&reason, &self.wal_dir) {
             (Reason::OwnLog(WalError::Io(error)), Some(wal_dir)) if error.kind() == io::ErrorKind::AlreadyExists => {
-                two_logs(wal_dir)
+                // The names of etcd's files have a dash, and the conversion may need those files.
+                two_logs(wal_dir, "the *.wal files without a dash in their names")
             }
             _ => reason,
         }
@@ -411,7 +412,7 @@ impl Paths {
         // A backup that was restored without `--wal-dir` does not continue the log from before the restore.
         let is_restored = |log: &Result<WrittenLog, Reason>| log.as_ref().is_ok_and(WrittenLog::is_restored);
         if !is_restored(&log) && is_restored(&read_log_in(&inside, applied)) {
-            return Err(two_logs(wal_dir));
+            return Err(two_logs(wal_dir, "all files"));
         }
         log
     }
@@ -486,11 +487,11 @@ fn read_bounded(path: &Path, bytes_max: u64) -> io::Result<Bytes> {
     fs::read(path).map(Bytes::from).map_err(named)
 }
 
-/// The error for a log in `wal_dir` that etcd's data in `member` does not belong to.
-fn two_logs(wal_dir: &Path) -> Reason {
+/// The error for a log in `wal_dir` that etcd's data in `member` does not belong to. `files` names that log's files.
+fn two_logs(wal_dir: &Path, files: &str) -> Reason {
     let text = format!(
         "--wal-dir {} holds a write-ahead log that does not belong to the data in `member` and may be newer. To use \
-         `member`, for example after a restore, move the files in --wal-dir aside. Otherwise put the previous `member` \
+         `member`, for example after a restore, move {files} out of --wal-dir. Otherwise put the previous `member` \
          directory back",
         wal_dir.display()
     );

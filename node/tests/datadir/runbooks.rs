@@ -161,7 +161,7 @@ async fn member_is_swapped_for_a_restored_backup_again_and_again() {
             fs::rename(&member, path(&format!("before{round}"))).unwrap();
             fs::rename(restored.join("member"), &member).unwrap();
             if has_wal_dir {
-                refuses(&mut node, "move the files in --wal-dir aside");
+                refuses(&mut node, "out of --wal-dir");
                 fs::rename(path("wal"), path(&format!("wal{round}"))).unwrap();
             }
             assert_eq!(start(&mut node), Outcome::Serves, "{}", node.log());
