@@ -158,7 +158,11 @@ fn file_advice(config: &MemberConfig, error: &io::Error) -> Option<String> {
         None => (config.data_dir.display().to_string(), "--data-dir"),
     };
     Some(match error.kind() {
-        ErrorKind::PermissionDenied => format!("Give this user write access to {paths}, or change {flags}."),
+        ErrorKind::PermissionDenied => {
+            format!(
+                "Create {paths} if necessary, and give this user write access to everything there. Or change {flags}."
+            )
+        }
         ErrorKind::ReadOnlyFilesystem => format!("Make the file system of {paths} writable, or change {flags}."),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => format!("Free some disk space for {paths}."),
         ErrorKind::NotADirectory | ErrorKind::AlreadyExists => {
@@ -204,7 +208,10 @@ mod tests {
     fn advice_names_the_configured_directory() {
         let (cause, advice) = explain(&["--data-dir=other"], LaunchError::Io(Errno::ACCESS.into()));
         assert_eq!(cause, "cannot use the data directory");
-        assert_eq!(advice, "Give this user write access to other, or change --data-dir.");
+        assert_eq!(
+            advice,
+            "Create other if necessary, and give this user write access to everything there. Or change --data-dir."
+        );
         let (_, advice) = explain(&["--data-dir=a", "--wal-dir=b"], BootError::Io(Errno::NOSPC.into()).into());
         assert_eq!(advice, "Free some disk space for a and b.");
     }
