@@ -153,7 +153,7 @@ impl Adapter {
         // A rebuilt member has a new incarnation, and no longer has the state that differed.
         let difference = difference.filter(|_| has_moved_from_etcd(replica) && !replica.is_state_lost());
         replica.fence(difference.is_some(), &mut Vec::new());
-        let lost = "its applied state is lost; remove the member from the cluster, and add it again";
+        let lost = "its applied state is lost; remove this member, and add it again with an empty data directory";
         (replica.follows_etcd() || difference.is_some()).then(|| Self {
             config,
             peers: Peers::new(now),

@@ -65,7 +65,7 @@ impl Unsupported {
     pub fn missing_v2_snapshot(index: LogIndex) -> Self {
         Self(format!(
             "the snapshot file of entry {index}, which has the v2 data, is missing; put member/snap/*.snap back, or remove \
-             the member from its cluster and add it again"
+             the member from its cluster and add it again with an empty data directory"
         ))
     }
 }

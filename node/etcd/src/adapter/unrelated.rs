@@ -15,7 +15,8 @@ const INITIAL_TERM: u64 = 1;
 
 /// The reason for halting at a message that [`contradicts`] the log.
 pub(super) const OTHER_HISTORY: &str = "etcd's leader lacks entries that this member has committed, so etcd was \
-                                        restored from a backup or has lost data; remove this member, and add it again";
+                                        restored from a backup or has lost data; remove this member, and add it again \
+                                        with an empty data directory";
 
 /// Returns whether a member that has applied the switch, and has this `status`, may tell `etcd` to exit.
 ///

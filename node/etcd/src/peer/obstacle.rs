@@ -29,7 +29,7 @@ pub enum Obstacle {
     TooNew { member: String, version: Version },
     #[error("etcd is too old: the cluster version is {0}; finish the upgrade to 3.5 or later")]
     OldCluster(Version),
-    #[error("a downgrade is in progress; finish it, or run `etcdctl downgrade cancel`")]
+    #[error("a downgrade is in progress; finish it, or run `quoratectl downgrade cancel`")]
     Downgrade,
     #[error("too few voters: the cluster has {0}, and needs {VOTERS_MIN} to keep its quorum while one is replaced")]
     TooFewVoters(usize),
