@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import ssl
 import subprocess
 import sys
@@ -19,6 +20,7 @@ SSE = "x-amz-server-side-encryption"
 KMS_KEY = "arn:aws:kms:eu-west-1:111122223333:key/test"
 DENIED = "403 AccessDenied"
 PLAIN, SECURE = "endpoint=http://s3.test:PORT", "endpoint=https://s3.test:PORT"
+IN_HOST = "endpoint=http://backups.s3.test:PORT"
 written: dict[str, float] = {}
 
 
@@ -88,6 +90,8 @@ class Case(NamedTuple):
     variables: str = ""
     # A part of the output of `archive check`.
     output: str = "Members can archive here"
+    # The URL parameter that the output advises.
+    remedy: str = ""
 
 
 WORKING = [
@@ -98,7 +102,7 @@ WORKING = [
     Case("Backblaze B2, Object Lock without x-amz-checksum", only_md5),
     Case("Cloudflare R2, region auto", region("auto", "us-east-1")),
     Case("Alibaba OSS and Tencent COS, bucket in the host name", only_virtual, f"{PLAIN}&style=virtual"),
-    Case("endpoint with the bucket", only_virtual, "endpoint=http://backups.s3.test:PORT/&style=virtual"),
+    Case("endpoint with the bucket", only_virtual, f"{IN_HOST}/&style=virtual"),
     Case("one write per second to an object", one_write_per_second),
     Case("no start-after", no_offset, output="ignores start-after"),
     Case("general variables", region("a"), "", "AWS_DEFAULT_REGION=a AWS_ENDPOINT_URL=http://s3.test:PORT"),
@@ -116,12 +120,12 @@ WORKING = [
 ]
 FAILING = [
     Case("Amazon S3, Object Lock without a checksum", object_lock, f"{PLAIN}&checksum=none", output="checksum and sse"),
-    Case("Amazon S3, unmet policy", encryption("AES256"), output="add sse=AES256"),
-    Case("Amazon S3, other region", region("eu-west-1"), output="region=NAME"),
+    Case("Amazon S3, unmet policy", encryption("AES256"), output="add sse=AES256", remedy="sse=AES256"),
+    Case("Amazon S3, other region", region("eu-west-1"), output="region=NAME", remedy="region=eu-west-1"),
     Case("Amazon S3, directory bucket", unordered, output="out of order"),
     Case("Amazon S3, Glacier", cold, output="storage class"),
-    Case("Alibaba OSS, bucket in the path", only_virtual, output="add style=virtual"),
-    Case("bucket in both places", accept, "endpoint=http://backups.s3.test:PORT", output="add style=virtual"),
+    Case("Alibaba OSS, bucket in the path", only_virtual, output="add style=virtual", remedy="style=virtual"),
+    Case("bucket in both places", accept, IN_HOST, output="add style=virtual", remedy="style=virtual"),
     Case("no replacement", lambda it: it.is_put and it.key in it.server.objects and DENIED, output="failed  replace"),
     Case("proxy with a size limit", lambda it: len(it.body) > 8 << 20 and "413 TooLarge", output="failed  store 16"),
     Case("no listing", no_listing, output="failed  read a missing object"),
@@ -152,6 +156,13 @@ class Setup:
         assert code in (None, done.returncode), f"{words}: {done.stdout}{done.stderr}"
         return done.stdout + done.stderr
 
+    def advice(self, pattern: str, *words: str) -> str:
+        """Runs a command, and returns the group that `pattern` matches in its refusal."""
+        output = self.run(*words, code=None)
+        found = re.search(pattern, output)
+        assert found, output
+        return found[1]
+
     @contextlib.contextmanager
     def member(self, *flags: str) -> Iterator[Member]:
         """Runs a member on the default port, and waits until it has archived a write."""
@@ -172,9 +183,29 @@ def check_case(case: Case) -> None:
     output = setup.run("archive", "check", setup.url, code=int(case in FAILING))
     assert case.output in output, output
     assert case.rule is no_deletion or not setup.bucket.objects, "the check has left objects behind"
-    if case in WORKING:
-        with setup.member():
+    if case.remedy:
+        setup.url += f"&{case.remedy}"
+        setup.run("archive", "check", setup.url)
+    flags = case.output.split() if case.output.startswith("--") else []
+    if case in WORKING or case.remedy or flags:
+        with setup.member(*flags):
             assert " to 2 " in setup.run("archive", "verify", setup.url)
+
+
+def refused_credentials_work_as_advised() -> None:
+    setup = Setup(Case("", accept))
+    check, file = ["archive", "check", setup.url], TMP / "credentials"
+    keys, setup.variables = setup.variables, {}
+    flag = setup.advice("no credentials for S3: pass ([a-z-]+)", *check)
+    in_url = setup.url.replace("//", "//id:secret@", 1)
+    assert setup.advice(r"must not contain credentials: pass them with (\S+)", "archive", "check", in_url) == flag
+    profile = "aws_access_key_id = id\naws_secret_access_key = secret\n"
+    file.write_text(f"[a]\n{profile}[b]\n{profile}")
+    setup.variables = {setup.advice(r"no \[default\]: set (\w+)", *check, flag, str(file)): "b"}
+    setup.run(*check, flag, str(file))
+    assert setup.advice(r"set (\w+ and \w+)", *check) == " and ".join(keys)
+    setup.variables = keys
+    setup.run(*check)
 
 
 def cold_objects_are_requested_once() -> None:
@@ -231,6 +262,7 @@ def main() -> None:
     word = " ".join(sys.argv[1:])
     cases = [case for case in WORKING + FAILING if word in case.name]
     tests = [
+        refused_credentials_work_as_advised,
         cold_objects_are_requested_once,
         a_pods_token_goes_to_the_private_server,
         doctor_reports_failures_while_changes_are_uploaded,

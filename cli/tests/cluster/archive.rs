@@ -76,6 +76,13 @@ impl Golden {
         self.assert_clean();
     }
 
+    /// Checks that an export of the newest state is refused, and that the flag after `text` in the error exports `revision`.
+    fn assert_advises(&self, text: &str, revision: usize) {
+        let (is_ok, _, error) = self.run("archive export archive out.db");
+        let (_, advice) = error.split_once(text).filter(|_| !is_ok).unwrap_or_else(|| panic!("{error}"));
+        self.assert_exports(advice.split(['.', '\n']).next().unwrap(), revision);
+    }
+
     fn assert_clean(&self) {
         assert_eq!(entries(self.0.path()), ["archive", "states", "times"].map(|name| self.path(name)));
     }
@@ -156,7 +163,7 @@ fn the_newest_state_needs_an_intact_head() {
     let golden = Golden::new();
     fs::write(golden.path("archive/heads").join(TIMELINE), "damaged").unwrap();
     golden.fails("archive export archive out.db", "later changes may be lost");
-    golden.assert_exports(&format!("--revision={LAST}"), LAST);
+    golden.assert_advises("last restorable state anyway, use ", LAST);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -222,7 +229,7 @@ fn each_missing_segment_is_reported_and_never_gives_wrong_data() {
         let error = golden.verify_and_export().unwrap_or_default();
         assert_eq!(error.contains("a gap") || error.contains("not restorable"), segments.contains(path), "{path:?}");
         if Some(path) == segments.last() {
-            golden.fails("archive export archive out.db", "newest restorable state, use --revision 11.");
+            golden.assert_advises("newest restorable state, use ", 11);
         }
         fs::write(path, intact).unwrap();
     }
@@ -246,8 +253,7 @@ async fn a_lost_timeline_is_reported_beside_that_of_an_empty_cluster() {
     let (older, newer) = (Golden::new(), entries(&golden.path("archive/heads")));
     let newer = newer.iter().find(|head| !head.ends_with(TIMELINE)).unwrap();
     fs::copy(newer, older.path("archive/heads").join(newer.file_name().unwrap())).unwrap();
-    older.fails("archive export archive out.db", &format!("add --timeline {TIMELINE}"));
-    older.assert_exports(&format!("--timeline={TIMELINE}"), LAST);
+    older.assert_advises("To use the older one, add ", LAST);
 }
 
 #[test]

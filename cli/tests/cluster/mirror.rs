@@ -5,6 +5,7 @@ use rustix::process::Signal;
 use super::command::{Going, run};
 use super::relay::Relay;
 use super::server::Server;
+use super::undo::Shell;
 
 /// The value whose first write the relay holds back.
 const HELD: &str = "held back";
@@ -118,12 +119,29 @@ async fn a_mirror_that_may_only_write_its_keys_runs_until_an_outcome_is_unknown(
     let setup = "put a/1 one,user add root:pw,user add w:pw,role add w,role grant-permission w write b/ --prefix,\
                  user grant-role w w,auth enable";
     setup.split(',').for_each(|line| assert_eq!(run(&server.endpoint, &words(line)).0, Some(0), "{line}"));
-    let mirror = words("--user=root:pw make-mirror --dest-user=w:pw --yes --prefix=a/ --dest-prefix=b/");
-    let mut mirror = Going::start(&server.endpoint, &[&mirror[..], &[&relay.endpoint]].concat());
+    let line = words("--user=root:pw make-mirror --dest-user=w:pw --yes --prefix=a/ --dest-prefix=b/");
+    let errors = tempfile::NamedTempFile::new().unwrap();
+    let start = |relay: &Relay| {
+        let words = [&line[..], &[&relay.endpoint]].concat();
+        Going::with_errors(&server.endpoint, &words, errors.reopen().unwrap().into())
+    };
+    let mut mirror = start(&relay);
     let mut watch = Going::start(&server.endpoint, &words("--user=root:pw watch b/1 --rev=1"));
     assert_eq!(watch.lines.nth(2).unwrap().unwrap(), "one");
     run(&server.endpoint, &["--user=root:pw", "put", "a/2", HELD]);
     relay.held().disconnect_client();
     assert_eq!(mirror.wait(), 1);
     assert_eq!(run(&server.endpoint, &words("--user=root:pw get b/ --prefix")).1, "b/1\none\n");
+
+    let error = std::fs::read_to_string(&errors).unwrap();
+    let (_, fence) = error.split_once("read and write both the mirrored keys and ").unwrap();
+    for keys in ["b/ --prefix", fence.lines().next().unwrap()] {
+        Shell(&server.endpoint).ok(&format!("--user=root:pw role grant-permission w readwrite {keys}"));
+    }
+    std::fs::remove_file(folder.path().join("relay.sock")).unwrap();
+    let relay = Relay::start(folder.path(), HELD);
+    let _mirror = start(&relay);
+    relay.held().disconnect_client();
+    let mut watch = Going::start(&server.endpoint, &words("--user=root:pw watch b/2 --rev=1"));
+    assert_eq!(watch.lines.nth(2).unwrap().unwrap(), HELD);
 }

@@ -10,7 +10,8 @@ use quorate_storage::offline::{Reading, Stopped};
 use super::files::{copy, remove, restore_for};
 use super::runbooks::stopped;
 use super::{Outcome, keys, put, refuses, start, start_all};
-use crate::process::{Node, cluster};
+use crate::etcd::etcdctl;
+use crate::process::{Node, add, cluster, wait_for};
 
 const SALVAGE: Reading<'static> = Reading { wal_dir: None, salvages: true };
 
@@ -150,11 +151,38 @@ async fn empty_members_that_replace_etcd_keep_refusing_after_the_last_etcd_has_s
     let mut nodes = cluster(folder.path(), 3);
     nodes.iter_mut().for_each(|node| node.start_etcd(&etcd));
     put(&nodes[2], "first").await;
+    let moved = |node: &Node| folder.path().join(format!("disk-of-{}", node.name));
     for node in &mut nodes[..2] {
         node.kill();
-        remove(&node.data_dir());
+        fs::rename(node.data_dir(), moved(node)).unwrap();
         refuses(node, "has already been bootstrapped");
     }
     nodes[2].kill();
     refuses(&mut nodes[0], "has already been bootstrapped");
+
+    // The refusal names three remedies.
+    let initial_flags = Vec::from_iter(nodes.iter().map(Node::flags));
+    let [found, lost, kept] = &mut nodes[..] else { unreachable!() };
+    let refusal = found.log();
+    let record = refusal.rsplit_once("stop every etcd and delete ").unwrap().1.split('"').next().unwrap();
+    kept.start_etcd(&etcd);
+    found.flag("--data-dir", moved(found).to_str().unwrap());
+    assert_eq!(start(found), Outcome::Serves);
+    assert_eq!(keys(found).await, ["first"]);
+
+    let listed = etcdctl(kept.client_port, "member list").1;
+    let id = listed.lines().find(|line| line.contains(&lost.peer_url())).unwrap().split(',').next().unwrap();
+    wait_for("it is not removed", kept, async || etcdctl(kept.client_port, &format!("member remove {id}")).0).await;
+    add(kept, lost, false).await;
+    assert_eq!(start(lost), Outcome::Serves);
+    assert_eq!(keys(lost).await, ["first"]);
+
+    for (node, flags) in nodes.iter_mut().zip(initial_flags) {
+        node.kill();
+        node.replace_flags(flags);
+    }
+    nodes[1..].iter().for_each(|node| remove(&node.data_dir()));
+    fs::remove_file(record).unwrap();
+    start_all(&mut nodes);
+    assert!(keys(&nodes[0]).await.is_empty());
 }

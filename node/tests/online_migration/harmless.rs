@@ -81,7 +81,7 @@ async fn clients_of_a_canary_build_no_backlog_in_etcd() {
 async fn a_forced_canary_stops_no_member_and_keeps_no_etcd_from_joining() {
     let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
-    let (mut canary, _) = cluster.add_canary(&[]).await;
+    let (mut canary, canary_id) = cluster.add_canary(&[]).await;
     let [quorate, follower, leader] = &mut cluster.nodes[..] else { unreachable!() };
     canary.kill();
     canary.add_flags(&["--force-new-cluster"]);
@@ -104,6 +104,10 @@ async fn a_forced_canary_stops_no_member_and_keeps_no_etcd_from_joining() {
     for node in &cluster.nodes {
         assert_eq!(retry(node, "", get("only on the copy")).await.count, 0);
     }
+
+    assert!(output.contains("remove it from etcd's cluster"), "{output}");
+    retry(&cluster.nodes[2], "", pb::MemberRemoveRequest { id: canary_id }).await;
+    wait_quoratectl(&cluster.nodes[2], &["migrate", "status"], r#""safe":true"#).await;
 }
 
 /// The state of a Quorate member when the other members are restored.
@@ -122,6 +126,7 @@ async fn restore_beside_quorate(state: Forgotten) {
     write(&cluster.nodes[2], "", "in the backup").await;
     let backup = backup(&cluster.nodes[2]);
     let (forgotten, others) = cluster.nodes.split_first_mut().unwrap();
+    let forgotten_id = super::cluster::id(forgotten).await;
     replace(forgotten);
     while state == Forgotten::InLaterTerm && status(forgotten).await.raft_term < 4 {
         others.iter_mut().for_each(crate::process::Node::kill);
@@ -148,6 +153,15 @@ async fn restore_beside_quorate(state: Forgotten) {
     for node in &*others {
         write(node, "", "after the restore").await;
         assert_eq!(retry(node, "", get("after the backup")).await.count, 0);
+    }
+    if state == Forgotten::InLaterTerm {
+        forgotten.wait_log("remove this member, and add it again with an empty data directory");
+        retry(&others[0], "", pb::MemberRemoveRequest { id: forgotten_id }).await;
+        forgotten.kill();
+        std::fs::remove_dir_all(forgotten.data_dir()).unwrap();
+        crate::process::add(&others[0], forgotten, false).await;
+        forgotten.start_and_wait();
+        assert_eq!(retry(forgotten, "", get("after the restore")).await.count, 1);
     }
 }
 

@@ -8,11 +8,13 @@ use quorate_launcher::programs;
 use serde_json::Value;
 
 use super::cluster::{
-    Cluster, Program, get, get_json, hash, id, members, metric, migration, replace, retry, wait_switched, write,
+    Cluster, Program, get, get_json, hash, id, members, metric, migration, replace, retry, wait_quoratectl,
+    wait_switched, write,
 };
 use crate::auth::unary;
+use crate::etcd::etcdctl;
 use crate::offline_migration::files;
-use crate::process::{self, Node, TIMEOUT, wait_for};
+use crate::process::{self, Node, TIMEOUT, add, wait_for};
 use crate::v2::keys;
 
 /// Starts Quorate, and checks that it exits with an error that contains `text`, and changes no file.
@@ -25,8 +27,13 @@ fn assert_refused(node: &mut Node, text: &str) {
     assert!(contents(node) == before, "the directory was changed");
 }
 
+/// Returns the arguments of the last command for `program` that `node` has logged in backquotes.
+fn advised(node: &Node, program: &str) -> String {
+    node.log().rsplit_once(&format!("`{program} ")).unwrap().1.split_once('`').unwrap().0.to_owned()
+}
+
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and a built quoratectl"]
 async fn a_downgrade_in_progress_is_refused() {
     let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
@@ -44,7 +51,14 @@ async fn a_downgrade_in_progress_is_refused() {
     voter.stop_etcd();
     voter.add_flags(&["--forbid-unplanned-switch"]);
     assert_refused(voter, "a downgrade is in progress");
-    write(&cluster.nodes[1], "", "etcd still serves").await;
+    let [voter, _, leader] = &mut cluster.nodes[..] else { unreachable!() };
+    write(leader, "", "etcd still serves").await;
+
+    wait_quoratectl(leader, &Vec::from_iter(advised(voter, "quoratectl").split(' ')), "").await;
+    let has_ended = async || get_json(leader.peer_port, "/downgrade/enabled").is_some_and(|it| it == false);
+    wait_for("the downgrade does not end", leader, has_ended).await;
+    voter.start_and_wait();
+    learner.start_and_wait();
 }
 
 /// Such a member has forgotten its votes and acknowledgements.
@@ -53,13 +67,19 @@ async fn a_downgrade_in_progress_is_refused() {
 async fn an_empty_member_that_has_run_before_is_refused() {
     let program = Program::configured();
     let mut cluster = Cluster::start(&program, 3, &[]).await;
-    let node = &mut cluster.nodes[0];
+    let [node, _, leader] = &mut cluster.nodes[..] else { unreachable!() };
     members(node, "").await; // A member serves only once its record has a name.
+    let id = id(node).await;
     node.kill();
     fs::remove_dir_all(node.data_dir()).unwrap();
     node.flag("--initial-cluster-state", "existing");
-    assert_refused(node, "has run before");
-    write(&cluster.nodes[1], "", "etcd still serves").await;
+    assert_refused(node, &format!("member {id:x} has run before"));
+    write(leader, "", "etcd still serves").await;
+
+    assert!(etcdctl(leader.client_port, &format!("{} {id:x}", advised(node, "etcdctl"))).0);
+    add(leader, node, false).await;
+    node.start_and_wait();
+    assert_eq!(retry(node, "", get("etcd still serves")).await.count, 1);
 }
 
 /// The leader would count the copy's acknowledgements for the original, which panics if it lacks a committed entry.
@@ -81,7 +101,7 @@ async fn a_copy_of_a_running_member_does_not_join() {
     copy.flag("--initial-cluster", &format!("{}={}", record.name, copy.peer_url()));
     let before = files(&copy.data_dir());
     copy.start();
-    copy.wait_log("etcd still runs this member");
+    copy.wait_log("on a copy of its directory, use --force-new-cluster");
     assert!(files(&copy.data_dir()) == before, "the directory was changed");
 
     copy.kill();

@@ -3,11 +3,13 @@
 use quorate_api::etcdserverpb as pb;
 
 use super::cluster::{
-    Cluster, Program, SHORT_TIMEOUTS, backup, hash, replace, restore, retry, wait_equal, wait_quoratectl, write,
+    Cluster, Program, SHORT_TIMEOUTS, add_user, backup, enable_authentication, hash, replace, restore, retry,
+    wait_equal, wait_quoratectl, write,
 };
 use crate::process::{Node, free_port};
 
 const STATUS: &[&str] = &["migrate", "status"];
+const SAFE: &str = r#""safe":true"#;
 
 /// Kills `node`, and makes it listen for peers on `port` from its next start. Its advertised URL does not change.
 fn listen_on(node: &mut Node, port: u16) {
@@ -34,11 +36,58 @@ async fn a_peer_url_that_cannot_be_dialled_holds_up_the_migration() {
 
     listen_on(second, second.peer_port);
     second.start_etcd(&program.path);
-    wait_quoratectl(leader, STATUS, r#""safe":true"#).await;
+    wait_quoratectl(leader, STATUS, SAFE).await;
 
-    listen_on(first, free_port());
+    let port = free_port();
+    let moved = format!("http://127.0.0.1:{port}");
+    listen_on(first, port);
     first.start_and_wait();
     expect(first, "m").await;
+    let update = ["member", "update", &first.name, "--peer-urls", &moved];
+    wait_quoratectl(leader, &update, &moved).await;
+    wait_quoratectl(leader, STATUS, SAFE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and a built quoratectl"]
+async fn each_remedy_makes_the_next_step_safe() {
+    let program = Program::configured();
+    let mut cluster = Cluster::start(&program, 3, &[]).await;
+    let (mut learner, _) = cluster.add_learner().await;
+    let [first, _, leader] = &mut cluster.nodes[..] else { unreachable!() };
+    first.stop_etcd();
+    wait_quoratectl(leader, STATUS, "start it, or read its log").await;
+    let url = format!("http://127.0.0.1:{}", free_port());
+    first.flag("--listen-client-http-urls", &url);
+    first.start_etcd(&program.path);
+    let output = wait_quoratectl(leader, STATUS, "--http-endpoints").await;
+    let mut words = [STATUS, &[flag_after(&output, "pass all --listen-client-http-urls in "), &url]].concat();
+
+    let output = wait_quoratectl(leader, &words, "has not joined yet: start it").await;
+    assert!(!output.contains("does not serve"), "{output}");
+    let revision = write(leader, "", "compacted").await;
+    retry(leader, "", pb::CompactionRequest { revision, physical: true }).await;
+    learner.start_and_wait();
+    wait_quoratectl(leader, &words, "if the latest revision is compacted, write a key").await;
+    write(leader, "", "key").await;
+    wait_quoratectl(leader, &words, SAFE).await;
+
+    replace(first);
+    wait_quoratectl(leader, STATUS, "or pass --http-endpoints").await;
+    wait_quoratectl(leader, &words, SAFE).await;
+
+    retry(leader, "", add_user("other")).await;
+    enable_authentication(leader).await;
+    let output = wait_quoratectl(leader, &words, "log in with").await;
+    words.extend([flag_after(&output, "log in with "), "other:secret"]);
+    let output = wait_quoratectl(leader, &words, "needs the root role").await;
+    words.extend([flag_after(&output, "retry with "), "root:secret"]);
+    wait_quoratectl(leader, &words, SAFE).await;
+}
+
+/// Returns the word that follows `text` in the JSON `output`.
+fn flag_after<'a>(output: &'a str, text: &str) -> &'a str {
+    output.split_once(text).unwrap_or_else(|| panic!("{output}")).1.split([' ', '"']).next().unwrap()
 }
 
 /// The second bump replaces the mark of the first.

@@ -140,6 +140,7 @@ async fn history_reports_a_gap_and_cleans_up_after_a_closed_pipe() {
     assert_eq!((code, &output[..]), (Some(0), "4  deleted  a\n5  created  a\n6  changed  a\n"), "{warning}");
     assert!(warning.contains(gap), "{warning}");
     shell.fails(&format!("{history} --since=-1d"), 1, "use --revisions 4..");
+    assert_eq!(shell.ok(&format!("{history} --revisions 4..")), output);
     shell.fails(&format!("{history} --revisions=2.."), 1, gap);
     assert_eq!(shell.ok(&format!("{history} --revisions=5")), "5  created  a\n");
 
