@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Callable
 
-A, PTR, AAAA = 1, 12, 28
+A, PTR, AAAA, SRV = 1, 12, 28, 33
 HEADER_BYTES = 12
 # The flags of an authoritative response, and the code for a name that does not exist.
 RESPONSE, NXDOMAIN = 0x8580, 3
@@ -22,11 +22,13 @@ def background(work: Callable[..., object], *arguments: object) -> None:
 
 
 def encode(value: str) -> tuple[int, bytes]:
-    """Returns the type and the data of the record for an address or a name."""
+    """Returns the type and the data of the record for an address, a name, or a name with a port."""
     try:
         address = ipaddress.ip_address(value)
     except ValueError:
-        return PTR, b"".join(struct.pack(f"{len(label) + 1}p", label.encode()) for label in value.split(".")) + b"\0"
+        host, _, port = value.partition(":")
+        name = b"".join(struct.pack(f"{len(label) + 1}p", label.encode()) for label in host.split(".")) + b"\0"
+        return (SRV, struct.pack("!4xH", int(port)) + name) if port else (PTR, name)
     return A if address.version == 4 else AAAA, address.packed
 
 
