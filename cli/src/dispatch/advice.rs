@@ -221,6 +221,12 @@ async fn of_status(context: &Context, status: &Status) -> Option<String> {
             _ => return None,
         }
         .to_owned(),
+        Error::UserEmpty if context.command.name == "make-mirror" => {
+            "Authentication is enabled. Log in with --user NAME at the source, and --dest-user NAME at the destination.".to_owned()
+        }
+        Error::AuthFailed if context.command.name == "make-mirror" => {
+            "Check the login at the source, and --dest-user and --dest-password at the destination.".to_owned()
+        }
         Error::UserEmpty => "Authentication is enabled. Log in with --user NAME.".to_owned(),
         Error::AuthFailed => match context.target.of_login() {
             Some(name) => format!(
