@@ -349,6 +349,8 @@ pub(super) fn shorten(text: &str, width: usize) -> String {
 mod tests {
     use quorate_api::etcdserverpb::{self as pb, ResponseHeader, StatusResponse};
 
+    use quorate_doctor::cause::Problem;
+
     use super::*;
 
     /// A member that follows `leader` in `term`.
@@ -375,7 +377,7 @@ mod tests {
 
     #[test]
     fn a_deposed_leader_and_a_dead_member_are_shown_as_such() {
-        let dead = Member { answer: Err(Cause::of("connection refused")), ..member(3, 0, 0) };
+        let dead = Member { answer: Err(Problem::ConnectionRefused.into()), ..member(3, 0, 0) };
         let learner = Member { is_learner: true, ..member(4, 2, 3) };
         let expected = "\
 Cluster c1 is degraded: 3 of 4 members respond.

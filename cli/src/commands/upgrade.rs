@@ -186,8 +186,9 @@ impl Show for Finalized {
 mod tests {
     use quorate_api::etcdserverpb::StatusResponse;
 
+    use quorate_doctor::cause::Problem;
+
     use super::*;
-    use crate::cause::Cause;
     use crate::doctor::Answer;
 
     #[test]
@@ -225,7 +226,7 @@ mod tests {
             let status = StatusResponse { leader, ..Default::default() };
             Ok(Answer { status, quorate: Some("0.4.0".to_owned()), ..Default::default() })
         };
-        let answers = [running(1), running(1), running(1), running(0), Err(Cause::of("connection refused"))];
+        let answers = [running(1), running(1), running(1), running(0), Err(Problem::ConnectionRefused.into())];
         let member = |(id, answer)| Member { id, name: format!("m{id}"), is_learner: false, answer };
         let cluster = Cluster { members: (1..).zip(answers).map(member).collect(), ..Default::default() };
         let supports = |supported| Ok(LevelsResponse { active: 4, supported });

@@ -1,7 +1,6 @@
 //! The diagnosis of an endpoint or a member that cannot be used.
 
 mod problem;
-mod text;
 
 use std::fmt;
 

@@ -545,8 +545,8 @@ mod tests {
     #[test]
     fn members_that_do_not_answer_and_even_numbers_of_voters_are_named() {
         let mut cluster = cluster();
-        cluster.members[1].answer = Err(Cause::of("connection refused"));
-        cluster.members.push(Member { id: 4, name: String::new(), answer: Err(Cause::of("no URL")), ..member(4) });
+        cluster.members[1].answer = Err(Problem::ConnectionRefused.into());
+        cluster.members.push(Member { id: 4, name: String::new(), answer: Err(Cause::unknown("no URL")), ..member(4) });
         cluster.alarms.push((1, "NOSPACE".into()));
         let found: Vec<_> = diagnose(&cluster).into_iter().map(|finding| (finding.subject, finding.kind)).collect();
         let expected = [("m2", "silent"), ("4", "unstarted"), ("m1", "alarm"), ("cluster", "even-voters")];
@@ -564,8 +564,7 @@ mod tests {
     #[test]
     fn a_member_whose_certificate_has_expired_is_not_called_silent() {
         let mut cluster = cluster();
-        cluster.members[1].answer =
-            Err(Cause::of("x509: certificate has expired or is not yet valid: valid until then"));
+        cluster.members[1].answer = Err(Problem::CertificateExpired("then".into()).into());
         let found = &diagnose(&cluster)[0];
         assert_eq!(
             (found.subject.as_str(), found.kind, found.advice.as_str()),

@@ -1,5 +1,7 @@
 use quorate_etcd::peer::Version;
 
+use quorate_doctor::cause::Problem;
+
 use super::*;
 use crate::migration::HashError;
 use crate::migration::report::{Phase, Report};
@@ -21,7 +23,7 @@ fn cluster(words: &str) -> Facts {
             peer_urls: Vec::new(),
             endpoint: String::new(),
             program: if phase.is_some() { Program::Quorate(None) } else { Program::Etcd(Version::new(3, 6, 18)) },
-            lag: if word.contains('-') { Err(Cause::of("connection refused")) } else { Ok(0) },
+            lag: if word.contains('-') { Err(Problem::ConnectionRefused.into()) } else { Ok(0) },
             bytes_in_use: 0,
             disk: Disk::Unchecked,
             report: report.filter(|_| !word.contains('-')),
@@ -108,12 +110,12 @@ fn the_way_back_never_costs_the_quorum() {
     facts.members[2].lag = Ok(3);
     assert_eq!(summary(&facts), "Mixed, lagging, RestoreVoters");
     let mut facts = cluster("E q q-");
-    facts.members[1].lag = Err(Cause { kind: DIVERGED, ..Cause::of("") });
+    facts.members[1].lag = Err(Cause { kind: DIVERGED, ..Cause::unknown("") });
     assert_eq!(summary(&facts), "Mixed, diverged down, rejoin m3");
 
     for (kind, back) in [(DIVERGED, "rejoin m2"), (HALTED, "AllowSwitch")] {
         let mut facts = cluster("E q q");
-        facts.members[1..].iter_mut().for_each(|member| member.lag = Err(Cause { kind, ..Cause::of("") }));
+        facts.members[1..].iter_mut().for_each(|member| member.lag = Err(Cause { kind, ..Cause::unknown("") }));
         assert_eq!(summary(&facts), format!("Mixed, {kind} {kind}, {back}"));
     }
 }

@@ -75,7 +75,7 @@ impl Problem {
     }
 
     /// The first problem in `table` that has a fragment in `message`.
-    pub(super) fn find(table: &[(&[&str], Self)], message: &str) -> Option<Self> {
+    fn find(table: &[(&[&str], Self)], message: &str) -> Option<Self> {
         let row = table.iter().find(|(fragments, _)| fragments.iter().any(|fragment| message.contains(fragment)));
         row.map(|(_, problem)| problem.clone())
     }
