@@ -6,8 +6,6 @@ mod outcome;
 mod quiet;
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
@@ -103,8 +101,8 @@ async fn measure(flags: &Flags, server: &Server, members: usize, neighbour: Neig
         .and_then(|()| fs::create_dir(&dir))
         .map_err(|error| Failure::error(format!("cannot create {}: {error}", dir.display())))?;
     let _data = Data(Some(dir.clone()));
-    let (budget, has_budget) = (flags.budget_bytes().to_string(), !server.is_etcd && has_budget(&server.binary));
-    let more = has_budget.then_some((BUDGET_FLAG, budget.as_str()));
+    let budget = flags.budget_bytes().to_string();
+    let more = (!server.is_etcd).then_some((BUDGET_FLAG, budget.as_str()));
     let mut cluster = Cluster::start(&flags.setup, &server.binary, members, &dir, more.as_slice()).await?;
     let endpoints = cluster.endpoints();
     neighbour.prepare(&endpoints[0], flags.delete_keys).await?;
@@ -119,7 +117,7 @@ async fn measure(flags: &Flags, server: &Server, members: usize, neighbour: Neig
     let (tasks, mut budget_peak_bytes) = (LocalSet::new(), None);
     let work = tokio::select! {
         work = tasks.run_until(neighbour.run(leader, Duration::from_secs(flags.seconds))) => work?,
-        failure = sample_budget(leader, &mut budget_peak_bytes), if has_budget => return Err(failure),
+        failure = sample_budget(leader, &mut budget_peak_bytes), if !server.is_etcd => return Err(failure),
     };
     // Close the neighbour's connections.
     drop(tasks);
@@ -129,12 +127,6 @@ async fn measure(flags: &Flags, server: &Server, members: usize, neighbour: Neig
     let growth = |(pid, before)| Some(quorate_launcher::memory(pid)?.peak_bytes.saturating_sub(before));
     let growth_bytes = cluster.pids().zip(resident_before).filter_map(growth).max().unwrap_or(0);
     Ok(Outcome { elections, quiet, growth_bytes, budget_peak_bytes, work })
-}
-
-/// Returns whether this build of Quorate has a memory budget. Older builds reject the flag.
-fn has_budget(binary: &Path) -> bool {
-    let help = Command::new(binary).arg("--help").output();
-    help.is_ok_and(|help| String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains(BUDGET_FLAG))
 }
 
 /// Keeps the highest use of a member's memory budget in `peak_bytes`. Returns only if the metric cannot be read.
