@@ -23,6 +23,9 @@ const PROTOCOL: (u32, u32) = (1, 1);
 /// The beginning of the reason for refusing a member of another cluster. (etcd's text)
 pub const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
+/// The beginning of the reason for refusing a peer that has dialled another member's URL.
+pub const OTHER_MEMBER: &str = "the peer expects member";
+
 /// The identity that this member presents to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -49,7 +52,7 @@ pub enum HelloError {
         ours: u64,
     },
     /// The peer expected a different member at this URL.
-    #[error("the peer expects member {wanted:x}, but this is member {ours:x}")]
+    #[error("{OTHER_MEMBER} {wanted:x}, but this is member {ours:x}")]
     Member {
         /// The ID that the peer expected.
         wanted: u64,

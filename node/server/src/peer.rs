@@ -21,7 +21,7 @@ mod directory;
 pub mod discovery;
 pub(crate) mod etcd;
 pub mod exclusion;
-pub(crate) mod failure;
+mod failure;
 pub mod join;
 pub(crate) mod names;
 mod outgoing;
@@ -102,6 +102,12 @@ enum Refusal {
     Removed,
     #[error("a member runs Quorate 0.2.0 or earlier, but all members must run 0.5.0 or later")]
     Outdated,
+}
+
+impl From<Refusal> for tonic::Status {
+    fn from(refusal: Refusal) -> Self {
+        Self::failed_precondition(refusal.to_string())
+    }
 }
 
 /// Waits at most [`ANSWER_TIMEOUT`] for `answer`. Pings cannot replace this limit, because a proxy in between, or a

@@ -17,7 +17,7 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-pub use self::dial::{Dialer, dial};
+pub use self::dial::{Dialer, dial, is_out_of_files};
 pub use self::http_proxy::ProxyVariable;
 pub use self::listen::pause_listening;
 pub use self::listen::{BACKLOG, accept, listen, listen_at, until_accepted};

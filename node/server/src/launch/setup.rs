@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::config::{ClusterState, MemberConfig, Tls};
 use crate::grpc::Server;
 use crate::listener::fallback::get;
-use crate::peer::{Directory, failure};
+use crate::peer::Directory;
 
 /// Returns the route of the page.
 pub(super) fn route(config: &MemberConfig, server: &Arc<Server>, directory: &Arc<Directory>) -> Router {
@@ -32,10 +32,10 @@ fn page(config: &MemberConfig, server: &Server, directory: &Directory) -> Value 
     let peers = dials.map(|(id, failure)| {
         let mut peer = json!({ "id": format!("{:x}", id.0), "name": is_open.then(|| server.names(&[id])) });
         peer["round_trip_ms"] = directory.round_trips(id).distance().into();
-        if let Some((url, error)) = failure {
-            peer["failure"] = failure::kind(&error).into();
+        if let Some(failure) = failure {
+            peer["failure"] = failure.kind.name().into();
             if is_open {
-                (peer["url"], peer["error"]) = (url.to_string().into(), error.into());
+                (peer["url"], peer["error"]) = (failure.url.to_string().into(), failure.reason.into());
             }
         }
         peer

@@ -115,9 +115,8 @@ impl Streams {
         let (address, has_tls) =
             (connection.map(|it| it.address.to_string()), connection.is_some_and(|it| it.is_secure));
         let refuse = |refusal: Refusal| {
-            let reason = refusal.to_string();
-            warn!(address, reason, "refused a peer's stream");
-            Status::failed_precondition(reason)
+            warn!(address, reason = refusal.to_string(), "refused a peer's stream");
+            Status::from(refusal)
         };
         let pulse = request.extensions().get::<Arc<Pulse>>().cloned();
         let handshake = Handshake {

@@ -2,6 +2,7 @@
 //! stream closes.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,13 +21,12 @@ use tonic::{Request, Streaming};
 use tower::ServiceExt as _;
 use tracing::{info, warn};
 
-use super::failure::suggests_death;
+use super::directory::DialFailure;
+use super::failure::{DialError, Failure};
 use super::outgoing::Outgoing;
 use super::probe::probe;
-use super::silence::{SilenceLimit, TIMED_OUT};
-use super::{
-    CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, REMOVED, announced_timeout, in_time, is_duplex, mark_duplex,
-};
+use super::silence::SilenceLimit;
+use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, announced_timeout, in_time, is_duplex, mark_duplex};
 use crate::listener::Pulse;
 
 /// Pings make an idle peer send something.
@@ -54,29 +54,26 @@ impl Dial {
         while let Some(url) = urls.get(attempt.url) {
             self.directory.wait_until_dialled(self.to).await;
             let mut opened = None;
-            let end = self.connect(url, &mut opened).await;
+            let Err(end) = self.connect(url, &mut opened).await;
+            let (kind, reason) = (end.kind(), end.to_string());
             let outcome = match opened {
                 Some(at) => {
                     logged.clear();
                     DialEnd::Closed(at.elapsed())
                 }
-                None if suggests_death(&end) => DialEnd::Refused,
+                None if kind.suggests_death() => DialEnd::Refused,
                 None => DialEnd::Failed,
             };
             let Some(next) = self.directory.dial_ended(self.to, self.kind, outcome) else { return };
             attempt = next;
             if self.kind == Kind::Urgent {
-                self.directory.note_dial_result(self.to, Some((url.clone(), end.clone())));
+                let failure = DialFailure { url: url.clone(), kind, reason: reason.clone() };
+                self.directory.note_dial_result(self.to, Some(failure));
             }
-            if self.kind == Kind::Urgent && logged.insert(end.clone()) {
-                warn!(
-                    peer = format!("{:x}", self.to.0),
-                    url = url.to_string(),
-                    reason = end,
-                    "lost the stream to a peer"
-                );
+            if self.kind == Kind::Urgent && logged.insert(reason.clone()) {
+                warn!(peer = format!("{:x}", self.to.0), url = url.to_string(), reason, "lost the stream to a peer");
                 // Start scripts, such as Bitnami's, search for exactly this value of `error`.
-                if end.starts_with(CLUSTER_MISMATCH) {
+                if kind == Failure::OtherCluster {
                     warn!(
                         remote_peer_id = format!("{:x}", self.to.0),
                         error = CLUSTER_MISMATCH,
@@ -85,7 +82,7 @@ impl Dial {
                 }
             }
             // Until the switch only etcd's word counts, because the peer may be a canary that was forced to continue alone.
-            if end == REMOVED && !self.directory.follows_etcd() {
+            if kind == Failure::Removed && !self.directory.follows_etcd() {
                 self.directory.note_own_removal();
             }
             let _ = tokio::time::timeout(attempt.pause, self.dial_now.notified()).await;
@@ -93,7 +90,7 @@ impl Dial {
     }
 
     /// Opens the stream, waits until it closes, and returns the reason. Sets `opened` when the peer's hello arrives.
-    async fn connect(&self, url: &Url, opened: &mut Option<Instant>) -> String {
+    async fn connect(&self, url: &Url, opened: &mut Option<Instant>) -> Result<Infallible, DialError> {
         let Self { directory, to, kind, .. } = self;
         let lane = &Arc::<Lane>::default();
         let (to, identity) = (*to, directory.identity());
@@ -102,10 +99,7 @@ impl Dial {
             let (url, connector, pulse) = (url.clone(), directory.connector().clone(), Arc::clone(&pulse));
             async move { open_watched_channel(&url, &connector, pulse).await }
         };
-        let channel = match staggered(directory.connector().dial_timeout() / ATTEMPTS_MAX, attempt).await {
-            Ok(channel) => channel,
-            Err(error) => return chain(&error),
-        };
+        let channel = staggered(directory.connector().dial_timeout() / ATTEMPTS_MAX, attempt).await?;
         let counted = Arc::clone(&pulse);
         let watch = move |response: http::Response<_>| response.map(|body| counted.watch_body(body));
         let mut client = PeerClient::new(channel.clone().map_response(watch))
@@ -118,17 +112,10 @@ impl Dial {
             mark_duplex(outgoing.metadata_mut());
         }
         let answer = match kind {
-            Kind::Urgent => in_time(client.exchange(outgoing)).await,
-            Kind::Bulk => in_time(client.snapshot(outgoing)).await,
+            Kind::Urgent => in_time(client.exchange(outgoing)).await?,
+            Kind::Bulk => in_time(client.snapshot(outgoing)).await?,
         };
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(status) => return status.message().to_owned(),
-        };
-        let agrees_to_duplex = match is_duplex(answer.metadata()) {
-            Ok(agrees) => agrees,
-            Err(refusal) => return refusal.to_string(),
-        };
+        let agrees_to_duplex = is_duplex(answer.metadata())?;
         let handshake = Handshake {
             kind: *kind,
             side: Side::Dialled,
@@ -137,36 +124,33 @@ impl Dial {
             election_timeout: announced_timeout(answer.metadata()),
         };
         let mut incoming = answer.into_inner();
-        match in_time(incoming.message()).await.map(|first| identity.check(first)) {
-            Ok(Ok((peer, _))) if peer == to => {
-                *opened = Some(Instant::now());
-                let _open = directory.open_stream(to, handshake, lane, &pulse);
-                if *kind == Kind::Urgent {
-                    directory.note_dial_result(to, None);
-                    info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");
-                    // Start scripts take etcd's line as proof that this member still belongs to the cluster. An incoming
-                    // stream would not prove that, because peers also dial removed members.
-                    info!(
-                        readable = "",
-                        local_member_id = format!("{:x}", identity.member.0),
-                        remote_peer_id = format!("{:x}", to.0),
-                        "established TCP streaming connection with remote peer"
-                    );
-                }
-                tokio::select! {
-                    end = self.receive(incoming, &pulse, handshake.is_duplex) => end,
-                    () = pulse.dead() => TIMED_OUT.to_owned(),
-                    never = probe(channel, |time| directory.note_round_trip(to, time)), if *kind == Kind::Urgent => match never {},
-                }
-            }
-            Ok(Ok((peer, _))) => format!("the URL belongs to a different member, {:x}", peer.0),
-            Ok(Err(error)) => error.to_string(),
-            Err(status) => status.message().to_owned(),
+        let (peer, _) = identity.check(in_time(incoming.message()).await?)?;
+        if peer != to {
+            return Err(DialError::OtherMember(peer));
         }
+        *opened = Some(Instant::now());
+        let _open = directory.open_stream(to, handshake, lane, &pulse);
+        if *kind == Kind::Urgent {
+            directory.note_dial_result(to, None);
+            info!(peer = format!("{:x}", to.0), url = url.to_string(), "opened the stream to a peer");
+            // Start scripts take etcd's line as proof that this member still belongs to the cluster. An incoming
+            // stream would not prove that, because peers also dial removed members.
+            info!(
+                readable = "",
+                local_member_id = format!("{:x}", identity.member.0),
+                remote_peer_id = format!("{:x}", to.0),
+                "established TCP streaming connection with remote peer"
+            );
+        }
+        Err(tokio::select! {
+            end = self.receive(incoming, &pulse, handshake.is_duplex) => end,
+            () = pulse.dead() => DialError::Silent,
+            never = probe(channel, |time| directory.note_round_trip(to, time)), if *kind == Kind::Urgent => match never {},
+        })
     }
 
     /// Passes the peer's frames to the member until the stream ends, and returns the reason.
-    async fn receive(&self, mut incoming: Streaming<pb::Message>, pulse: &Pulse, is_duplex: bool) -> String {
+    async fn receive(&self, mut incoming: Streaming<pb::Message>, pulse: &Pulse, is_duplex: bool) -> DialError {
         let received = self.directory.received_bytes(self.to);
         loop {
             match incoming.message().await.map(|next| next?.message) {
@@ -174,8 +158,8 @@ impl Dial {
                     // The stream to a removed member stays open, because that member may need the last entries.
                     let _ = self.directory.deliver(self.to, frames, pulse, &received);
                 }
-                Ok(_) => return "the peer closed the stream".to_owned(),
-                Err(status) => return status.message().to_owned(),
+                Ok(_) => return DialError::Closed,
+                Err(status) => return status.into(),
             }
         }
     }

@@ -25,6 +25,7 @@ use tracing::{info, warn};
 
 use self::links::Pipe;
 use super::dial::Dial;
+use super::failure::Failure;
 use super::round_trips::RoundTrips;
 use super::{ELECTION_TIMEOUT, Identity, REMOVED, Refusal, SPARE, Trust};
 use crate::listener::Pulse;
@@ -40,7 +41,12 @@ const STALLED: &str = "one connection has timed out while another works; check t
 type Receiver = Box<dyn Fn(NodeId, Vec<Bytes>) + Send + Sync>;
 
 /// The URL that was dialled, and the reason why the stream failed.
-type DialFailure = (Url, String);
+#[derive(Clone)]
+pub(crate) struct DialFailure {
+    pub(crate) url: Url,
+    pub(crate) kind: Failure,
+    pub(crate) reason: String,
+}
 
 /// This member's view of its peers.
 pub struct Directory {
@@ -276,7 +282,8 @@ impl Directory {
         dials.retain(|id, _| !self.is_removed(*id));
         let is_stalled = |id| self.streams.borrow().get(&id).is_some_and(|streams| streams.is_stalled);
         for (id, failure) in dials.iter_mut().filter(|(id, _)| is_stalled(**id)) {
-            *failure = self.urls_of(*id).into_iter().next().map(|url| (url, STALLED.to_owned()));
+            let url = self.urls_of(*id).into_iter().next();
+            *failure = url.map(|url| DialFailure { url, kind: Failure::Timeout, reason: STALLED.to_owned() });
         }
         dials
     }

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::configure;
 use super::http_proxy::{HttpProxy, ProxyVariable};
-use super::resolve::{LOOKUP_TIMEOUT, resolve_within};
+use super::resolve::{LOOKUP_TIMEOUT, LookupError, resolve_within};
 
 /// How long the addresses of a host have to accept a connection by default.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,6 +32,12 @@ const PROXY_TIMEOUT_AFTER_REFUSAL: Duration = Duration::from_millis(500);
 /// See [`Dialer::dial`].
 pub async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     Dialer::default().dial(host, port).await
+}
+
+/// Returns whether `error` means that the process or the system has no file descriptor left.
+#[must_use]
+pub fn is_out_of_files(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// The settings for outgoing connections.
@@ -72,9 +78,13 @@ impl Dialer {
         let mut direct = pin!(self.dial(host, port));
         let Some(url) = variable.url_for(host, port) else { return direct.await };
         let mut tunnel = pin!(async { HttpProxy::parse(&url)?.tunnel(self, host, port).await });
-        let both = |direct: io::Error, tunnel: io::Error| match direct.kind() {
-            ErrorKind::ConnectionRefused => direct,
-            kind => io::Error::new(kind, format!("{direct}; through {}: {tunnel}", variable.name())),
+        let both = |direct: io::Error, tunnel: io::Error| {
+            let both = io::Error::new(direct.kind(), format!("{direct}; through {}: {tunnel}", variable.name()));
+            match direct.get_ref() {
+                Some(inner) if inner.is::<LookupError>() => io::Error::new(direct.kind(), LookupError(both)),
+                _ if direct.kind() == ErrorKind::ConnectionRefused || is_out_of_files(&direct) => direct,
+                _ => both,
+            }
         };
         tokio::select! {
             result = &mut direct => match result {

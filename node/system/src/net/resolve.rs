@@ -17,7 +17,7 @@ pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A host name could not be resolved. It travels inside an [`io::Error`], which has no kind for this failure.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct LookupError(io::Error);
+pub struct LookupError(pub(super) io::Error);
 
 /// Returns the addresses of `host`, which is a name or an IP address with an optional zone. An empty host is `0.0.0.0`.
 ///
