@@ -86,7 +86,7 @@ fn without_code(status: Status) -> Status {
     let keeps_code =
         [Error::TimeoutWaitApplied, Error::Stopped].iter().any(|error| status.message == error.to_string());
     let known = status.message.starts_with("etcdserver: ") && !keeps_code;
-    if known { Status::new(Code::Unknown, status.message) } else { status }
+    if known { Status { code: Code::Unknown, ..status } } else { status }
 }
 
 fn revision_of(header: Option<pb::ResponseHeader>) -> i64 {

@@ -17,7 +17,7 @@ use quorate_core::store::View;
 
 pub use self::holdings::{Hold, Holdings};
 pub use self::leases::LeaseOwners;
-use crate::status::{Code, Status};
+use crate::status::{Limit, Status};
 
 /// The share of the memory that can be in use before anything is refused.
 const USABLE_PERCENT: u64 = 90;
@@ -98,5 +98,5 @@ fn refusal(client: &str, kind: Kind, count: u64) -> Status {
     let things = ["connections", "streams", "watchers", "leases"][kind as usize];
     let text =
         format!("{REFUSAL}, and client {client} already holds {count} {things}: release those that it no longer needs");
-    Status::new(Code::ResourceExhausted, text)
+    Status::exhausted(Limit::Memory, text)
 }

@@ -2,8 +2,11 @@
 
 #[cfg(feature = "grpc")]
 mod grpc;
+mod limit;
 
 use quorate_core::error::Error;
+
+pub use self::limit::Limit;
 
 /// A gRPC status code. The numbers are gRPC's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,20 +32,34 @@ pub enum Code {
 }
 
 /// A gRPC status that is independent of the transport. The simulator's clients receive it directly.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Status {
     /// The kind of failure.
     pub code: Code,
     /// The message, which clients match on.
     pub message: String,
+    /// The limit that has refused the call, for the metrics. It is not sent, so comparisons ignore it.
+    pub limit: Option<Limit>,
+}
+
+impl PartialEq for Status {
+    fn eq(&self, other: &Self) -> bool {
+        self.code == other.code && self.message == other.message
+    }
 }
 
 impl Status {
     /// Creates a status that does not correspond to an [`Error`].
     #[must_use]
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), limit: None }
+    }
+
+    /// Creates the status of a call that exceeds `limit`, with the code [`Code::ResourceExhausted`].
+    #[must_use]
+    pub fn exhausted(limit: Limit, message: impl Into<String>) -> Self {
+        Self { limit: Some(limit), ..Self::new(Code::ResourceExhausted, message) }
     }
 
     /// Formats the status as Go does. etcd embeds this form in other messages.
@@ -86,7 +103,7 @@ impl Code {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        Self::new(code(&error), error.to_string())
+        Self { limit: Limit::of(&error), ..Self::new(code(&error), error.to_string()) }
     }
 }
 

@@ -11,7 +11,7 @@ pub use jwt::{Jwt, JwtOptions, Signed};
 use quorate_core::auth::AuthRevision;
 use quorate_core::error::Error;
 use quorate_member::service::call::Token;
-use quorate_member::status::{Code, Status};
+use quorate_member::status::{Code, Limit, Status};
 use tokio::sync::Semaphore;
 
 /// Hashes passwords, and issues and verifies tokens.
@@ -59,7 +59,8 @@ impl Authenticator {
     /// The password is too long, or too many passwords are waiting.
     pub async fn hash(&self, password: &str) -> Result<String, Status> {
         if password.len() > PASSWORD_BYTES_MAX {
-            return Err(Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
+            let status = Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes");
+            return Err(Status { limit: Some(Limit::PasswordBytes), ..status });
         }
         let (password, cost) = (password.to_owned(), self.bcrypt_cost);
         let hash = self.run_blocking(move || bcrypt::hash_with_result(password, cost)).await?;
@@ -158,6 +159,7 @@ mod tests {
         assert!(!authenticator.matches("secret".into(), "secret".into()).await.unwrap(), "a malformed hash");
         let too_long = authenticator.hash(&"x".repeat(73)).await.unwrap_err();
         assert_eq!(too_long, Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
+        assert_eq!(too_long.limit, Some(Limit::PasswordBytes));
         assert!(authenticator.hash(&"x".repeat(72)).await.is_ok());
     }
 

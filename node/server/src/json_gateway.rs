@@ -40,7 +40,7 @@ use self::split::Splitter;
 use crate::grpc::{Prepaid, Resources};
 use crate::listener::fallback;
 use crate::task;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
 
 /// How many times larger than the protobuf message its JSON form may be, to allow for base64, escapes and field names.
 const JSON_FACTOR_MAX: usize = 4;
@@ -263,7 +263,7 @@ impl Messages {
 
 fn count_oversized(status: &Status) {
     if status.code == Code::ResourceExhausted {
-        Limit::RequestBytes.count();
+        count_refusal(Limit::RequestBytes);
     }
 }
 

@@ -66,7 +66,7 @@ pub(crate) use self::streams::{after_neighbours, has_neighbours, spawn_neighbour
 pub(crate) use self::upgrade::Successor;
 use crate::http2::frame;
 use crate::task;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
 
 /// The largest HTTP/2 frame that a peer may send. The default is 16 KiB, and the sender makes a system call per frame.
 const PEER_FRAME_BYTES_MAX: u32 = 256 << 10;
@@ -172,7 +172,7 @@ impl Security {
             && self.allows_plain
         {
             let first = tokio::time::timeout(opening::LIMIT, stream.first_byte()).await;
-            let first = first.inspect_err(|_| Limit::FirstRequest.count()).map_err(|_| opening::overdue())??;
+            let first = first.inspect_err(|_| count_refusal(Limit::FirstRequest)).map_err(|_| opening::overdue())??;
             return Ok((first == Some(HANDSHAKE)).then_some(tls));
         }
         Ok(self.tls.as_ref())
@@ -323,7 +323,7 @@ fn report_eviction(address: RemoteAddress, hold: Option<&Hold>) {
     if hold.is_some_and(Hold::is_revoked) {
         return shortage::report(address);
     }
-    Limit::UnreadReplies.count();
+    count_refusal(Limit::UnreadReplies);
     warn!(remote_addr = %address, "closed a connection that holds memory and does not read its replies");
 }
 
@@ -339,7 +339,7 @@ impl Slots {
         if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
             return slot;
         }
-        Limit::Connections.count();
+        count_refusal(Limit::Connections);
         warn!(local_addr = self.local_addr, "too many connections: not accepting new ones until some are closed");
         Arc::clone(&self.free).acquire_owned().await.expect("never closed")
     }
@@ -396,7 +396,7 @@ impl Connections {
             RemoteAddress::Unix => None,
         };
         let accepted = self.gate.unless_late(Gate::closes_ports, acceptor.accept(stream, ip)).await;
-        let accepted = accepted.transpose().inspect_err(|rejected| Limit::count_error(&rejected.reason));
+        let accepted = accepted.transpose().inspect_err(|it| count_refusal(it.is_late.then_some(Limit::FirstRequest)));
         let Some(accepted) = accepted? else { return Ok(()) };
         let is_identified = self.security.has_user_certs && accepted.stream.get_ref().1.peer_certificates().is_some();
         let certificate = is_identified
@@ -461,7 +461,7 @@ impl Connections {
             () = streams.run(hold, connection) => Ok(()),
             Some(()) = OptionFuture::from(pulse.as_deref().map(Pulse::dead)) => Ok(()),
             Err(_) = tokio::time::timeout(self.first_request_max, first_request) => {
-                Limit::FirstRequest.count();
+                count_refusal(Limit::FirstRequest);
                 Err(Rejected::new(&opening::overdue()))
             }
         }

@@ -31,7 +31,7 @@ use crate::auth::v2::credentials;
 use crate::grpc::{Caller, Server};
 use crate::listener::{CommonName, fallback, not_found};
 use crate::peer::Directory;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
 
 /// The state of the v2 API that belongs to this process.
 pub(crate) struct V2 {
@@ -69,7 +69,7 @@ async fn serve(State(api): State<Arc<V2>>, request: Request) -> Response {
         Ok((reply @ Reply { body: Body::Watch(_), .. }, meter)) => match api.server.hold_stream(&caller) {
             Ok(hold) => respond(api, reply, meter).map(|body| crate::grpc::holding(body, hold)),
             Err(status) => {
-                Limit::Memory.count();
+                count_refusal(Limit::Memory);
                 respond(api, Reply::unavailable(&status.message), meter)
             }
         },
@@ -114,7 +114,7 @@ async fn perform(
             Step::Request(request @ replica::io::Request::ReadIndex) => Event::Answered(server.request(request).await),
             Step::Request(request) => {
                 let answer = server.propose(caller, request, bytes).await;
-                Event::Answered(answer.inspect_err(|status| Limit::count_error(&status.message)))
+                Event::Answered(answer.inspect_err(|status| count_refusal(status.limit)))
             }
             Step::CheckPassword { password, hash } => {
                 Event::PasswordChecked(server.v2_passwords.matches(&server.authenticator, password, hash).await?)

@@ -145,7 +145,7 @@ fn a_write_is_repeated_only_if_it_was_not_executed() {
         (Error::UserEmpty, false, false, Report::Current),
         (Error::Corrupt, false, false, Report::Current),
     ] {
-        let Status { code, message } = error.into();
+        let Status { code, message, .. } = error.into();
         let repeats = |rpc: Rpc| Call::new(rpc.row().kind, None).failed(Outcome::of_status(code, &message)).is_some();
         for rpc in [Rpc::Txn, Rpc::MoveLeader] {
             assert_eq!(repeats(rpc), repeats_write, "{rpc:?}: {message}");

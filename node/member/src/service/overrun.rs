@@ -12,7 +12,7 @@ use quorate_core::quota::{Group, HISTORY_FACTOR, Rule};
 use quorate_core::store::{GroupSize, Growth, View};
 
 use super::Method as _;
-use crate::status::{Code, Status};
+use crate::status::{Limit, Status};
 
 /// The beginning of a refusal's text.
 pub const REFUSAL: &str = "prefix quota exceeded";
@@ -178,7 +178,7 @@ impl Demand<'_> {
              allows {allowed}{}",
             self.remedy()
         );
-        Status::new(Code::ResourceExhausted, text)
+        Status::exhausted(Limit::PrefixQuota, text)
     }
 
     /// Returns the end of a refusal because of the history, for which deleting keys makes no room.

@@ -4,7 +4,7 @@ use quorate_core::command::Outcome;
 use quorate_core::request::{KeyValue, ResponseOp};
 use quorate_core::store::{Allowance, PAIR_BYTES};
 
-use crate::status::{Code, Status};
+use crate::status::{Limit, Status};
 
 /// The memory that an item of a list, such as a name, takes in a reply in addition to its own bytes.
 pub(super) const ITEM_BYTES: u64 = 64;
@@ -16,7 +16,7 @@ pub fn reply_too_large(needed: u64, limit: u64) -> Status {
         "etcdserver: the reply needs at least {needed} bytes of memory, and this member allows {limit}: read the keys \
          in pages by setting a limit, or use RangeStream"
     );
-    Status::new(Code::ResourceExhausted, message)
+    Status::exhausted(Limit::ReplyBytes, message)
 }
 
 /// Returns the status for a write that was applied, but whose reply was too large to build.
@@ -25,7 +25,7 @@ pub fn write_reply_too_large() -> Status {
     let message = "etcdserver: the request was executed and its writes, if any, were applied, but its reply is too large \
                    for this member's memory budget: do not retry it unchanged, and read large ranges separately \
                    instead of with prev_kv or in a txn that can write";
-    Status::new(Code::ResourceExhausted, message)
+    Status::exhausted(Limit::WriteReplyBytes, message)
 }
 
 /// Counts a list of names towards `allowance`.

@@ -1,10 +1,17 @@
 //! Conversions to and from tonic. Rust requires them to be in the package that defines [`Status`].
 
+use std::sync::Arc;
+
 use super::{Code, Status};
 
+/// The refusal of a limit becomes the source of the result, so that the server can still count it.
 impl From<Status> for tonic::Status {
     fn from(status: Status) -> Self {
-        Self::new(tonic::Code::from_i32(status.code as i32), status.message)
+        let mut converted = Self::new(tonic::Code::from_i32(status.code as i32), &status.message);
+        if status.limit.is_some() {
+            converted.set_source(Arc::new(status));
+        }
+        converted
     }
 }
 

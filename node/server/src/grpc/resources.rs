@@ -17,7 +17,7 @@ use quorate_system::memory::Memory;
 use super::format::charged;
 use crate::listener::new_client;
 use crate::telemetry::metrics::Metrics;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
 use crate::timeouts::RequestData;
 use crate::workers::Workers;
 
@@ -97,12 +97,12 @@ impl Resources {
         while let Some(data) = body.next().await {
             text.extend_from_slice(&data.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?);
             if text.len() > limit {
-                Limit::RequestBytes.count();
+                count_refusal(Limit::RequestBytes);
                 break;
             }
             if charge.is_none() && text.len() as u64 > self.budget.limits().small_bytes {
                 let charged = self.charge_request(self.client(extensions), stated.unwrap_or(limit).min(limit)).await;
-                charge = charged.inspect_err(|status| Limit::count_error(&status.message))?;
+                charge = charged.inspect_err(|status| count_refusal(status.limit))?;
             }
         }
         charge.iter_mut().for_each(Charge::conceal);

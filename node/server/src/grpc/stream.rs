@@ -45,6 +45,7 @@ use super::status::transport_error;
 use super::{Caller, GaugeGuard, Server, exchange, messages, wants_leader};
 use crate::listener::spawn_neighbour;
 use crate::telemetry::metrics::MethodMetrics;
+use crate::telemetry::metrics::refusals::count_refusal;
 use crate::timeouts::limit_silence;
 
 /// The number of replies buffered for a slow client before the server stops producing more.
@@ -180,6 +181,7 @@ impl Server {
                 end = served => end,
             };
             if let Err(status) = end {
+                count_refusal(status.limit);
                 let _ = sender.send(Err(status.into())).await; // The client may have gone.
             }
         }));

@@ -11,8 +11,9 @@ use axum::response::Response;
 use http_body_util::BodyExt as _;
 use quorate_member::status::Code;
 
+use super::status::limit_of;
 use crate::listener::deadline::Deadline;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::count_refusal;
 use crate::telemetry::metrics::{Metrics, StartedCall};
 
 /// Wraps `routes` to count calls of the measured methods, including rejected and cancelled calls.
@@ -24,12 +25,10 @@ pub(super) fn measured(routes: Router, metrics: &Arc<Metrics>) -> Router {
         metrics.client_versions.count(request.headers(), started.is_some()); // Others are unary, such as locks.
         async move {
             let response = next.run(request).await;
+            count_refusal(limit_of(&response));
             match started {
                 Some(started) => until_end(response, started),
-                None => {
-                    status_code(response.headers());
-                    response
-                }
+                None => response,
             }
         }
     }))
@@ -54,9 +53,7 @@ fn until_end(response: Response, started: StartedCall) -> Response {
     })
 }
 
-/// The code of the call's status, if these headers or trailers have it. Counts the status if it is a refusal.
+/// The code of the call's status, if these headers or trailers have it.
 fn status_code(headers: &HeaderMap) -> Option<Code> {
-    let status = tonic::Status::from_header_map(headers)?;
-    Limit::count_error(status.message());
-    Some(Code::from(status.code()))
+    Some(Code::from(tonic::Status::from_header_map(headers)?.code()))
 }

@@ -21,12 +21,12 @@ use quorate_member::wire::txn_ops;
 use super::any_call::{AnyCall, decode};
 use super::calls::{Answer, Incoming};
 use super::format::Format;
-use super::status::transport_error;
+use super::status::{limit_of, transport_error};
 use super::{Caller, Server, describe, exchange, method_index, wants_leader};
 use crate::listener::deadline::Deadline;
 use crate::telemetry::activity::record::Record;
 use crate::telemetry::metrics::MethodMetrics;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::count_refusal;
 
 /// Decodes a request into a call and its summary for the log. The second argument is whether the caller is anonymous,
 /// and the third is whether a learner serves all calls. The fourth is the method, if the call must be recorded.
@@ -97,14 +97,14 @@ impl Unary {
             Err(response) => {
                 let status = tonic::Status::from_header_map(response.headers()).expect("a refusal has a status");
                 let Some(status) = transport_error(&status) else {
-                    Limit::count_error(status.message());
+                    count_refusal(limit_of(&response));
                     started.handled(Code::from(status.code()));
                     return *response;
                 };
                 status
             }
         };
-        Limit::count_error(&status.message);
+        count_refusal(status.limit);
         started.handled(status.code);
         tonic::Status::from(status).into_http()
     }

@@ -28,7 +28,7 @@ use super::format::{Format, charged};
 use super::status::transport_error;
 use super::stream::Sender;
 use super::{Caller, GaugeGuard, Server, exchange, wants_leader};
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
 use crate::telemetry::metrics::{MethodMetrics, Metrics, observe};
 
 /// The hub's responses are encoded together until they have this many bytes.
@@ -111,7 +111,7 @@ impl Server {
     }
 
     fn hold_watcher(&self, caller: &Caller, bytes: usize) -> Result<Hold, Status> {
-        self.memory.holdings.add_watcher(self.client(caller), bytes).inspect_err(|_| Limit::Memory.count())
+        self.memory.holdings.add_watcher(self.client(caller), bytes).inspect_err(|_| count_refusal(Limit::Memory))
     }
 
     /// Moves messages between the connection, a [`Stream`] and the hub, until the client leaves or the member stops.
@@ -220,7 +220,7 @@ fn expansion(format: &Format) -> u64 {
 }
 
 fn report_cancellation(caller: &Caller, response: &Response) {
-    Limit::WatchResponseBytes.count();
+    count_refusal(Limit::WatchResponseBytes);
     tracing::warn!(
         remote = caller.address().map(|address| address.to_string()),
         watch_id = response.watch.map(|watch| watch.0),

@@ -11,7 +11,7 @@ use quorate_member::status::Status;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::grpc::Resources;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::count_refusal;
 
 /// The charge for the request that is arriving on one call.
 ///
@@ -38,7 +38,7 @@ impl Arrival {
     /// Waits for the memory of one request.
     pub(super) async fn charge(self) -> Result<(), Status> {
         let charged = self.resources.charge_request(&self.client, self.bytes_max).await;
-        *self.slot() = charged.inspect_err(|status| Limit::count_error(&status.message))?;
+        *self.slot() = charged.inspect_err(|status| count_refusal(status.limit))?;
         Ok(())
     }
 

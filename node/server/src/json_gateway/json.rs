@@ -15,7 +15,6 @@ use serde::de::DeserializeSeed as _;
 use super::message::MessageReader;
 use super::writer::{MessageWriter, Pieces};
 use crate::grpc::{Format, charged};
-use crate::telemetry::metrics::refusals::Limit;
 use crate::workers::Workers;
 
 /// A message of up to this many bytes is converted on the network thread.
@@ -35,9 +34,7 @@ impl Converter {
     /// Converts a request to protobuf.
     pub(super) async fn decode(&self, text: Bytes) -> Result<Bytes, Status> {
         let input = self.method.input();
-        self.run(text.len(), move || decode(&input, &text))
-            .await
-            .inspect_err(|status| Limit::count_error(&status.message))
+        self.run(text.len(), move || decode(&input, &text)).await
     }
 
     /// Converts a reply to JSON.

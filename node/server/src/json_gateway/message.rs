@@ -15,6 +15,8 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Number;
 
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
+
 /// The maximum nesting of messages. The protobuf decoder has the same limit.
 const DEPTH_MAX: u32 = 100;
 
@@ -48,6 +50,7 @@ impl<'de> Visitor<'de> for MessageReader<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Vec<u8>, A::Error> {
         if self.depth > DEPTH_MAX {
+            count_refusal(Limit::Nesting);
             return Err(A::Error::custom("recursion limit reached"));
         }
         let (mut message, mut seen, mut choices) = (Vec::new(), Vec::new(), Vec::new());

@@ -31,7 +31,7 @@ use super::arrival::Metered;
 use super::{Framing, Gateway, InPieces};
 use crate::listener::Successor;
 use crate::listener::fallback::plain_text;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
 
 /// How long a client may take to close the connection after the call has ended.
 const LINGER: Duration = Duration::from_secs(5);
@@ -184,7 +184,7 @@ async fn close(mut socket: Socket, ended: Result<(), Error>) {
     let (code, reason) = match ended {
         Ok(()) => (CloseCode::Normal, ""),
         Err(Error::Capacity(_)) => {
-            Limit::RequestBytes.count();
+            count_refusal(Limit::RequestBytes);
             (CloseCode::Size, "the message exceeds the maximum request size")
         }
         Err(Error::Io(error)) if error.kind() == ErrorKind::OutOfMemory => (CloseCode::Again, "too many requests"),

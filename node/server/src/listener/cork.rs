@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::refusals::Refusals;
 use super::streams::end_turn;
 use super::unsent::{BYTES_MAX, Unsent};
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::count_refusal;
 
 /// A poll starts no further read once it has read this many bytes.
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
@@ -149,7 +149,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
         let before = buffered.unsent.len();
         slices.iter().for_each(|slice| buffered.unsent.fill(slice));
         let Buffered { unsent, written, refusals, .. } = &mut *buffered;
-        refusals.scan(&unsent[before..], Limit::count);
+        refusals.scan(&unsent[before..], count_refusal);
         *written += unsent.len() - before;
         Poll::Ready(Ok(unsent.len() - before))
     }

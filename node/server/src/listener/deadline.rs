@@ -79,7 +79,7 @@ fn until(body: Body, deadline: Instant) -> Body {
 }
 
 fn exceeded_trailers() -> HeaderMap {
-    let Status { code, message } = exceeded();
+    let Status { code, message, .. } = exceeded();
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from(code as i32));
     trailers.insert("grpc-message", HeaderValue::try_from(message).expect("the text is ASCII"));

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 use super::frame::{ACK, DATA, END_STREAM, HEADER_BYTES, HEADERS, Header, PING, PREFACE, RST_STREAM};
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
 
 /// The minimum interval between pings from a client without open streams. (grpc-go: `defaultPingTimeout`)
 const IDLE_MIN: Duration = Duration::from_secs(7200);
@@ -165,7 +165,7 @@ impl<T> PingLimit<T> {
 impl<T: AsyncRead + AsyncWrite + Unpin> PingLimit<T> {
     /// Sends the reason, unless another frame is only half sent, and gives the client time to read it.
     fn disconnect(&mut self, context: &mut Context<'_>) {
-        Limit::Pings.count();
+        count_refusal(Limit::Pings);
         if self.sent.is_between() {
             // If it does not fit into the socket's buffer, the client is disconnected without a reason.
             let _ = Pin::new(&mut self.io).poll_write(context, GOAWAY);

@@ -21,7 +21,7 @@ pub(super) struct Rejections(Mutex<HashMap<(String, String), Instant>>);
 impl Rejections {
     /// Logs a failed handshake as etcd does. Repeats within [`REPEAT`] are logged at debug level.
     pub(super) fn log(&self, client: &Rejected, local_addr: &str, address: RemoteAddress, endpoint: &str) {
-        let Rejected { reason, is_closed, server_name, ip_addresses, dns_names } = client;
+        let Rejected { reason, is_closed, server_name, ip_addresses, dns_names, .. } = client;
         let remote_addr = address.to_string();
         // Port probes connect and disconnect constantly, so a closed connection is not worth a warning.
         if *is_closed || !self.is_new(address, reason, Instant::now()) {

@@ -14,7 +14,7 @@ use super::RemoteAddress;
 use super::cork::Corked;
 use super::frame::{GOAWAY, PREFACE, SETTINGS, frame};
 use super::socket::Accepted;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
 
 /// Each explanation holds a permit for this long. Other refused connections are only closed, which makes gRPC clients back off.
 const EXPLANATION_TIME: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Counts a connection that was refused or closed, and logs some of them.
 pub(super) fn report(address: RemoteAddress) {
     static NEXT_LINE: Mutex<Option<Instant>> = Mutex::new(None);
-    Limit::Memory.count();
+    count_refusal(Limit::Memory);
     let (mut next, now) = (NEXT_LINE.lock().expect("no holder panics"), Instant::now());
     if *next <= Some(now) {
         *next = Some(now + LOG_INTERVAL);
