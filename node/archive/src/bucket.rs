@@ -76,7 +76,7 @@ impl Bucket {
     /// decompressed is returned as empty, which readers report as damage. One that cannot be decrypted is returned
     /// in its encrypted form.
     pub async fn run(&self, action: Action) -> Reply {
-        self.attempt(action).await.unwrap_or_else(|fault| Reply::Failed(fault.text))
+        self.attempt(action).await.unwrap_or_else(Reply::from)
     }
 
     /// Returns the compressed size of all objects that this bucket and its clones have stored.

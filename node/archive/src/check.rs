@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::bucket::{Bucket, OpenError, Storage};
 use crate::credentials::Access;
 use crate::encryption::{Keys, Recipients};
-use crate::fault::{Fault, REGION_CODES};
+use crate::fault::{COLD_STORAGE, Fault, REGION_CODES};
 use crate::location::{Location, Place};
 use crate::threads::Threads;
 
@@ -244,7 +244,7 @@ fn advice_for(code: &str) -> Option<&'static str> {
         }
         _ if REGION_CODES.contains(&code) => "add the bucket's region to the URL, as region=NAME",
         "RequestTimeTooSkewed" => "correct this machine's clock",
-        "InvalidObjectState" => "use a storage class whose objects can be read at once",
+        COLD_STORAGE => "use a storage class whose objects can be read at once",
         "NotImplemented" | "InvalidArgument" | "InvalidRequest" | "InvalidDigest" => {
             "compare the URL's parameters checksum and sse with those that the provider supports"
         }

@@ -49,7 +49,10 @@ impl Directory {
         match fs::metadata(self.root.join(".")) {
             Ok(_) => self.require_root(),
             Err(error) if error.kind() == ErrorKind::NotFound && !must_exist => {}
-            Err(error) => return Err(format!("{}: {error}", self.root.display()).into()),
+            Err(error) => {
+                let file = Some((self.root.clone(), error.kind()));
+                return Err(Fault { file, ..format!("{}: {error}", self.root.display()).into() });
+            }
         }
         let name = action.name();
         let path = self.root.join(name);
@@ -62,6 +65,7 @@ impl Directory {
         };
         result.map_err(|error| Fault {
             is_permanent: matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::IsADirectory),
+            file: Some((path.clone(), error.kind())),
             ..format!("cannot {verb} {}: {error}", path.display()).into()
         })
     }

@@ -60,19 +60,19 @@ impl Download {
             for retry in 0..retries {
                 match bucket.attempt(action.clone()).await {
                     Ok(reply) => return reply,
-                    Err(fault) if fault.is_permanent => return Reply::Failed(fault.text),
+                    Err(fault) if fault.is_permanent => return fault.into(),
                     Err(_) => tokio::time::sleep(BACKOFF * (1 << retry)).await,
                 }
             }
             bucket.run(action).await
         };
-        let late = |_| Reply::Failed(format!("the storage has not answered within {TIMEOUT:?}"));
+        let late = |_| Reply::failed(format!("the storage has not answered within {TIMEOUT:?}"));
         self.runtime.spawn(async move { tokio::time::timeout(TIMEOUT, attempts).await.unwrap_or_else(late) })
     }
 
     fn finish(&mut self, task: JoinHandle<Reply>) -> Result<Reply, String> {
         match self.runtime.block_on(task).map_err(|error| error.to_string())? {
-            Reply::Failed(error) => Err(error),
+            Reply::Failed(failure) => Err(failure.reason),
             reply => {
                 self.retries = RETRIES;
                 Ok(reply)

@@ -14,7 +14,7 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
 };
-use quorate_tls::Connector;
+use quorate_tls::{Connector, HandshakeError};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tower_service::Service as _;
@@ -63,7 +63,7 @@ fn refusal(response: &Parts, body: &str) -> Fault {
     // A proxy may return 404 while its server restarts, so that status is not permanent.
     let is_refused = matches!(response.status.as_u16(), 301 | 400 | 401 | 403 | 405 | 413 | 501);
     let may_pass = ["Timeout", "Throttl", "SlowDown", "ExpiredToken"].iter().any(|word| code.contains(word));
-    Fault { text, code, is_permanent: is_refused && !may_pass }
+    Fault { text, code, is_permanent: is_refused && !may_pass, file: None }
 }
 
 impl Transport {
@@ -83,12 +83,14 @@ impl Transport {
         let mut errors = Vec::new();
         for connector in self.connectors.iter().flatten() {
             let connecting = connector.clone().call(origin.parse()?);
-            match connecting.await.map_err(|error| error.to_string()) {
+            match connecting.await {
                 Ok(stream) => {
                     let (sender, connection) = http1::handshake(stream).await?;
                     return Ok(Connection { origin, sender, _task: JoinSet::from_iter([connection]) });
                 }
-                Err(error) if error.contains("certificate") => errors.push(error),
+                Err(error) if matches!(HandshakeError::of(&error), Some(HandshakeError::Refused(_))) => {
+                    errors.push(error.to_string())
+                }
                 Err(error) => return Err(format!("cannot connect to {origin}: {error}").into()),
             }
         }

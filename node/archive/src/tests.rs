@@ -24,8 +24,8 @@ fn location(path: &Path) -> Location {
 }
 
 fn failure(reply: Reply) -> String {
-    let Reply::Failed(error) = reply else { panic!("{reply:?}") };
-    error
+    let Reply::Failed(failure) = reply else { panic!("{reply:?}") };
+    failure.reason
 }
 
 #[test]
@@ -218,7 +218,9 @@ async fn s3_requests_use_the_current_keys_and_are_made_once() {
         "cannot read s3://bucket/a b/c: 404 Not Found: NoSuchBucket"
     );
     for (status, code) in [(503, "SlowDown"), (400, "RequestTimeout"), (403, "InvalidObjectState")] {
-        assert_eq!(get(status, code).await.unwrap_err().is_permanent, status == 403, "{code}");
+        let fault = get(status, code).await.unwrap_err();
+        assert_eq!(fault.is_permanent, status == 403, "{code}");
+        assert!(matches!(fault.into(), Reply::Failed(failure) if failure.is_cold == (status == 403)), "{code}");
     }
 
     // Canceling a request closes its connection.

@@ -41,7 +41,7 @@ pub use catalog::{Range, Target, Timeline};
 pub use expiry::Preview;
 pub use founding::{FirstStart, Obstacle, first_start};
 pub(crate) use head::forced_boot;
-pub use lane::{Action, COLD_STORAGE, Reply, Request, Ticket, timeout_for};
+pub use lane::{Action, Failure, Reply, Request, Ticket, timeout_for};
 pub use object::dated_states;
 pub use object::{Id, Point, WallTime, ciphertext_of, holds_data, wrap_ciphertext};
 pub use reader::{

@@ -196,7 +196,7 @@ async fn carry_out(bucket: Bucket, request: Request) -> (Ticket, Reply) {
 
 async fn run_within(time: Duration, bucket: &Bucket, action: Action) -> Reply {
     let reply = timeout(time, bucket.run(action)).await;
-    reply.unwrap_or_else(|_| Reply::Failed("the storage has not answered in time".into()))
+    reply.unwrap_or_else(|_| Reply::failed("the storage has not answered in time"))
 }
 
 fn wall_time() -> WallTime {

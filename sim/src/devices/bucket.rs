@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use quorate_core::LogIndex;
 use quorate_core::rng::Rng;
-use quorate_member::archive::{Action, COLD_STORAGE, Reply, Source, holds_data, wrap_ciphertext};
+use quorate_member::archive::{Action, Failure, Reply, Source, holds_data, wrap_ciphertext};
 
 use crate::devices::time::{MILLI, Nanos, SECOND};
 
@@ -68,7 +68,7 @@ impl Source for Objects {
     }
 
     fn get(&mut self, name: &str) -> Result<Option<Bytes>, String> {
-        if self.1.contains(name) { Err(COLD_STORAGE.into()) } else { Ok(self.0.get(name).cloned()) }
+        if self.1.contains(name) { Err("the object is in cold storage".into()) } else { Ok(self.0.get(name).cloned()) }
     }
 }
 
@@ -160,7 +160,7 @@ impl Bucket {
     /// Carries out an accepted request, and returns its reply unless that is lost.
     pub(crate) fn carry_out(&mut self, action: Action, fate: Fate) -> Option<Reply> {
         self.pending -= 1;
-        let failure = Reply::Failed("injected failure".into());
+        let failure = Reply::failed("injected failure");
         let reply = match (action, fate) {
             (_, Fate::Fails) => return Some(failure),
             (_, Fate::FindsNothing) => Reply::Names(Vec::new()),
@@ -173,7 +173,7 @@ impl Bucket {
                 Reply::Done
             }
             (Action::Get(name), _) => match self.objects.get(&name) {
-                Err(reason) => Reply::Failed(reason),
+                Err(reason) => Reply::Failed(Failure { reason, is_cold: true, file: None }),
                 Ok(_) if fate == Fate::Misleads => Reply::Object(None),
                 Ok(Some(_)) if fate == Fate::FindsDamage => Reply::Object(Some(Bytes::new())),
                 Ok(Some(object)) if self.encrypted.contains(&name) => {

@@ -79,7 +79,7 @@ async fn find_history(
 fn names(reply: Reply) -> Result<Vec<String>, String> {
     match reply {
         Reply::Names(names) => Ok(names),
-        Reply::Failed(reason) => Err(reason),
+        Reply::Failed(failure) => Err(failure.reason),
         Reply::Done | Reply::Object(_) => unreachable!("a listing returns names"),
     }
 }

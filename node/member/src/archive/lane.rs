@@ -1,5 +1,7 @@
 //! The archiver's requests to its storage, with their deadlines and the backoff after a failure.
 
+use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,9 +21,6 @@ const PAGE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 const HEAD_DOUBLINGS_MAX: u32 = 4;
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
-
-/// S3's name for the refusal to read an object in cold storage. The reason in [`Reply::Failed`] then contains it.
-pub const COLD_STORAGE: &str = "InvalidObjectState";
 
 /// Matches a [`Reply`] to its [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,12 +79,31 @@ pub enum Reply {
     Object(Option<Bytes>),
     /// The names of the objects.
     Names(Vec<String>),
-    /// The operation failed for this reason. It may still take effect.
-    Failed(String),
+    /// The operation failed. It may still take effect.
+    Failed(Failure),
+}
+
+/// Why an [`Action`] has failed.
+#[derive(Clone, Debug, Default)]
+pub struct Failure {
+    /// The error message.
+    pub reason: String,
+    /// Whether the object cannot be read because it is in cold storage.
+    pub is_cold: bool,
+    /// The path and the error, if a file system has refused the action.
+    pub file: Option<(PathBuf, io::ErrorKind)>,
+}
+
+impl Reply {
+    /// Returns a failure about which only its `reason` is known.
+    #[must_use]
+    pub fn failed(reason: impl Into<String>) -> Self {
+        Self::Failed(Failure { reason: reason.into(), ..Failure::default() })
+    }
 }
 
 pub(super) fn is_in_cold_storage(reply: &Reply) -> bool {
-    matches!(reply, Reply::Failed(reason) if reason.contains(COLD_STORAGE))
+    matches!(reply, Reply::Failed(Failure { is_cold: true, .. }))
 }
 
 /// Returns the time that a transfer of this many bytes may take.
@@ -165,12 +183,12 @@ impl Lane {
         let running = self.running?;
         let reply = match outbox.replies.iter().position(|(ticket, _)| *ticket == running) {
             Some(position) => outbox.replies.swap_remove(position).1,
-            None if self.until <= outbox.now => Reply::Failed("the storage has not answered in time".into()),
+            None if self.until <= outbox.now => Reply::failed("the storage has not answered in time"),
             None => return None,
         };
         self.timeouts = self.timeouts.saturating_add((self.until <= outbox.now).into());
         self.pause(outbox.now);
-        if let Reply::Failed(reason) = &reply {
+        if let Reply::Failed(Failure { reason, .. }) = &reply {
             self.backoff = (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
             self.pause(outbox.now + self.backoff);
             self.trouble.note(outbox.now, reason);

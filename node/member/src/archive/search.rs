@@ -190,8 +190,8 @@ impl Search {
                     round.foreign = Some(head);
                 }
             }
-            (timeline, Reply::Failed(reason)) => {
-                if round.unreadable.replace((timeline, reason)).is_none() {
+            (timeline, Reply::Failed(failure)) => {
+                if round.unreadable.replace((timeline, failure.reason)).is_none() {
                     // The answer for a missing object shows whether reads work at all.
                     unread.insert(0, self.fresh);
                 }

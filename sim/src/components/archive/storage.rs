@@ -17,7 +17,7 @@ use crate::plan::draw::one_of;
 fn start(cluster: ClusterId, bucket: &mut Bucket, is_running: bool, rng: &mut Rng) -> FirstStart {
     let storage = async |action| {
         let reply = bucket.accept(&action, rng).and_then(|(_, fate)| bucket.carry_out(action, fate));
-        reply.unwrap_or_else(|| Reply::Failed("no reply".into()))
+        reply.unwrap_or_else(|| Reply::failed("no reply"))
     };
     first_start(cluster, storage, async || is_running).now_or_never().expect("the bucket answers at once")
 }
