@@ -161,7 +161,7 @@ impl Prepared {
             tokio::select! {
                 Some(first) = running.join_next() => {
                     let finished = std::iter::successors(Some(first), |_| running.try_join_next());
-                    replies.extend(finished.flatten().inspect(|(_, reply)| monitor.count(reply)));
+                    replies.extend(finished.flatten().inspect(|(_, reply)| monitor.observe_reply(reply)));
                 }
                 Some(_) = proposals.next() => {}
                 changed = stage.changed() => if changed.is_err() {
@@ -188,6 +188,12 @@ impl Archiving {
             let _ = timeout(RELEASE_TIMEOUT, self.0.closed()).await;
         }
     }
+}
+
+/// Returns the setting of the systemd unit that may fix a failed request.
+pub(crate) fn unit_advice(reply: &Reply) -> Option<String> {
+    let Reply::Failed(failure) = reply else { return None };
+    failure.file.as_ref().and_then(|(path, kind)| crate::unit::file_advice(path, *kind))
 }
 
 async fn carry_out(bucket: Bucket, request: Request) -> (Ticket, Reply) {

@@ -70,7 +70,6 @@ mod setup;
 mod sizing;
 mod status_line;
 
-pub(crate) use from_etcd::JOIN_REFUSED;
 use observer::Reporter;
 use open::{Opened, Recovered};
 use ports::Ports;
@@ -102,6 +101,9 @@ pub enum LaunchError {
     /// The cluster to join is unreachable or does not match the configuration.
     #[error("{0}")]
     Join(String),
+    /// It would be unsafe to join this running etcd cluster.
+    #[error("refusing to join the running etcd cluster: {0}")]
+    JoinRefused(String),
     /// The member has no data, and its archive does not show that the cluster is new.
     #[error("{0}")]
     Archived(String),

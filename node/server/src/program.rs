@@ -10,7 +10,7 @@ use std::fmt::Display;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_etcd::config_error::ConfigError;
+use quorate_etcd::config_error::{ConfigError, Mistake};
 use quorate_member::lifecycle::handover_timeout;
 use quorate_member::peer::REMOVED_DELAY;
 use quorate_member::service::ETCD_VERSION;
@@ -93,7 +93,11 @@ enum End {
 
 fn serve(config: &MemberConfig) -> ExitCode {
     if let Err(error) = logging::start(config.log_level, config.log_format, &config.log_outputs) {
-        return usage::refuse(&ConfigError::invalid(error.to_string()), &config.warnings, config.log_format.is_some());
+        let mut refusal = ConfigError::invalid(error.to_string());
+        if let logging::OpenError::File { path, error } = error {
+            refusal = refusal.about(Mistake::File(path, error.kind()));
+        }
+        return usage::refuse(&refusal, &config.warnings, config.log_format.is_some());
     }
     // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.
     std::panic::set_hook(Box::new(|panic| {
@@ -124,7 +128,7 @@ fn serve(config: &MemberConfig) -> ExitCode {
         && let Err(error) = platform::lock_memory()
     {
         let message = "--memory-mlock failed: raise the locked-memory limit (ulimit -l)";
-        warn!(error = error.to_string(), advice = unit::advice(message).as_deref(), "{message}");
+        warn!(error = error.to_string(), advice = unit::locked_memory_advice().as_deref(), "{message}");
     }
     // Use at least two workers, so that the kernel can interleave a large request or a TLS handshake with heartbeats.
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));

@@ -65,6 +65,14 @@ pub enum TlsError {
         /// The reason.
         error: String,
     },
+    /// A generated certificate or its key cannot be written.
+    #[error("{path}: cannot generate a certificate: {error}")]
+    Unwritable {
+        /// The file or its directory.
+        path: PathBuf,
+        /// The reason.
+        error: std::io::Error,
+    },
     /// No CA file is configured, and the system's certificate authorities (CAs) cannot be loaded.
     #[error("cannot load the system's CA certificates: {0}")]
     System(String),

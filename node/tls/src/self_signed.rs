@@ -27,17 +27,14 @@ pub fn self_signed(folder: &Path, hosts: &[String], years: u64) -> Result<Files,
     if identity.is_ok_and(|identity| identity.is_some_and(|it| files.check_expiry(&it).is_ok())) {
         return Ok(files);
     }
-    let failed = |path: &Path| {
-        let path = path.to_owned();
-        move |error: GenerateError| TlsError::Unusable {
-            path,
-            error: format!("cannot generate a certificate: {error}"),
-        }
-    };
-    let (cert_pem, key_pem) = generate(hosts, years).map_err(failed(&cert))?;
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| failed(folder)(error.into()))?;
-    write(&key, &key_pem).map_err(|error| failed(&key)(error.into()))?;
-    write(&cert, &cert_pem).map_err(|error| failed(&cert)(error.into()))?;
+    let (cert_pem, key_pem) = generate(hosts, years).map_err(|error| TlsError::Unusable {
+        path: cert.clone(),
+        error: format!("cannot generate a certificate: {error}"),
+    })?;
+    let failed = |path: &Path, error| TlsError::Unwritable { path: path.to_owned(), error };
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| failed(folder, error))?;
+    write(&key, &key_pem).map_err(|error| failed(&key, error))?;
+    write(&cert, &cert_pem).map_err(|error| failed(&cert, error))?;
     tracing::warn!(path = cert.display().to_string(), "automatically generate certificates");
     Ok(files)
 }
@@ -49,8 +46,6 @@ enum GenerateError {
     Validity(u64),
     #[error(transparent)]
     Certificate(#[from] rcgen::Error),
-    #[error(transparent)]
-    Io(#[from] io::Error),
 }
 
 /// Returns a new certificate and its private key, both as PEM.

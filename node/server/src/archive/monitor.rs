@@ -8,7 +8,6 @@ use quorate_member::archive::{Id, Reply, Report};
 use tracing::{info, warn};
 
 use crate::telemetry::metrics::archive::{ArchiveMetrics, task_name};
-use crate::unit;
 
 /// The shortest time between two warnings about failures, or about gaps.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,6 +25,8 @@ pub(super) struct Monitor {
     unlogged_gaps: u64,
     /// Whether a failure has been logged, and its end has not.
     is_failing: bool,
+    /// The advice for the latest failed request.
+    advice: Option<String>,
     last_failure_warning: Option<Instant>,
     last_gap_warning: Option<Instant>,
     last_lookup_warning: Option<Instant>,
@@ -43,14 +44,18 @@ impl Monitor {
             gaps: 0,
             unlogged_gaps: 0,
             is_failing: false,
+            advice: None,
             last_failure_warning: None,
             last_gap_warning: None,
             last_lookup_warning: None,
         }
     }
 
-    pub(super) fn count(&self, reply: &Reply) {
-        self.metrics.failures.inc_by(matches!(reply, Reply::Failed(_)).into());
+    pub(super) fn observe_reply(&mut self, reply: &Reply) {
+        if matches!(reply, Reply::Failed(_)) {
+            self.metrics.failures.inc();
+            self.advice = super::unit_advice(reply);
+        }
     }
 
     /// Logs each change of the settings in effect.
@@ -123,7 +128,7 @@ impl Monitor {
         match report {
             Some(Report { error: Some(error), failing, .. }) if may_warn(&mut self.last_failure_warning) => {
                 let tasks = Vec::from_iter(failing.iter().map(|(task, _)| task_name(*task))).join(",");
-                warn!(archive, tasks, error, advice = unit::advice(error).as_deref(), "cannot update the archive");
+                warn!(archive, tasks, error, advice = self.advice.as_deref(), "cannot update the archive");
                 self.is_failing = true;
             }
             Some(Report { error: None, restorable: Some(point), .. }) if self.is_failing => {

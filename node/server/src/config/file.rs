@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate_etcd::config_error::ConfigError;
+use quorate_etcd::config_error::{ConfigError, Mistake};
 use quorate_system::bounded;
 use quorate_system::secrets::shown_value;
 
@@ -87,7 +87,7 @@ enum FileError {
     #[error("{key}: expected {expected}, but found {found}")]
     WrongType { key: String, expected: &'static str, found: String },
     #[error("{key}: invalid value {value:?}: {reason}")]
-    InvalidValue { key: String, value: String, reason: ValueError },
+    InvalidValue { key: String, flag: &'static str, value: String, reason: ValueError },
 }
 
 /// Reads the flags in the file at `path`, and adds any `warnings`, even if it then fails.
@@ -96,11 +96,20 @@ enum FileError {
 /// The file is unreadable or invalid. The message names the file, and the line or the key.
 pub(super) fn read(path: &Path, warnings: &mut Vec<String>) -> Result<Flags, ConfigError> {
     let name = path.display();
-    let bytes = bounded::read(path, MEBIBYTES_MAX).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => ConfigError::invalid(format!("open {name}: no such file or directory")),
-        _ => ConfigError::invalid(format!("read {name}: {error}")),
+    let bytes = bounded::read(path, MEBIBYTES_MAX).map_err(|error| {
+        let message = match error.kind() {
+            std::io::ErrorKind::NotFound => format!("open {name}: no such file or directory"),
+            _ => format!("read {name}: {error}"),
+        };
+        ConfigError::invalid(message).about(Mistake::File(path.to_owned(), error.kind()))
     })?;
-    from_bytes(&bytes, warnings).map_err(|why| ConfigError::invalid(format!("{name}: {why}")))
+    from_bytes(&bytes, warnings).map_err(|why| {
+        let error = ConfigError::invalid(format!("{name}: {why}"));
+        match why {
+            FileError::InvalidValue { flag, value, .. } => error.about(Mistake::Value(flag, value)),
+            _ => error,
+        }
+    })
 }
 
 fn from_bytes(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Flags, FileError> {
@@ -157,7 +166,7 @@ impl Reader<'_> {
                             }
                             _ => self.flags.set(name, &text),
                         };
-                        set.map_err(|reason| FileError::InvalidValue { key, value: text, reason })?;
+                        set.map_err(|reason| FileError::InvalidValue { key, flag: name, value: text, reason })?;
                     }
                 }
                 None if WITHOUT_EFFECT.contains(&key.as_str()) => {}

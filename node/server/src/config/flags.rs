@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_etcd::config_error::ConfigError;
+use quorate_etcd::config_error::{ConfigError, Mistake};
 use quorate_etcd::go::{self, DurationError, NumberError};
 use quorate_etcd::initial_cluster::{parse_url, parts};
 use quorate_member::url::Url;
@@ -77,14 +77,17 @@ pub(super) struct Flags {
 impl Flags {
     /// Parses the command line. (Go: flag.FlagSet.Parse)
     pub(super) fn parse_args(&mut self, args: &[String]) -> Result<Action, ConfigError> {
+        let stray = |arg: &str| {
+            ConfigError::invalid(format!("{arg:?} is not a valid flag")).about(Mistake::StrayWord(arg.into()))
+        };
         let mut rest = args.iter();
         while let Some(arg) = rest.next() {
             let Some(body) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')).filter(|_| arg.len() > 1) else {
-                return Err(ConfigError::invalid(format!("{arg:?} is not a valid flag")));
+                return Err(stray(arg));
             };
             if arg == "--" {
                 return match rest.next() {
-                    Some(arg) => Err(ConfigError::invalid(format!("{arg:?} is not a valid flag"))),
+                    Some(arg) => Err(stray(arg)),
                     None => self.action(),
                 };
             }
@@ -98,7 +101,8 @@ impl Flags {
             let Some(flag) = find(name) else {
                 return match name {
                     "h" | "help" => Ok(Action::Help),
-                    _ => Err(ConfigError::usage(format!("flag provided but not defined: -{name}"))),
+                    _ => Err(ConfigError::usage(format!("flag provided but not defined: -{name}"))
+                        .about(Mistake::UnknownFlag(name.into()))),
                 };
             };
             let value = match (value, flag.kind) {
@@ -114,7 +118,8 @@ impl Flags {
             };
             self.set(flag.name, &value).map_err(|why| match flag.kind {
                 Kind::Bool => ConfigError::usage(format!("invalid boolean value {value:?} for -{name}: {why}")),
-                _ => ConfigError::usage(format!("invalid value {value:?} for flag -{name}: {why}")),
+                _ => ConfigError::usage(format!("invalid value {value:?} for flag -{name}: {why}"))
+                    .about(Mistake::Value(flag.name, value.clone())),
             })?;
         }
         self.action()
@@ -228,7 +233,8 @@ impl Flags {
                 )));
             }
             if let Err(why) = self.set(flag.name, value) {
-                return Err(ConfigError::invalid(format!("invalid value {value:?} for {variable}: {why}")));
+                let error = ConfigError::invalid(format!("invalid value {value:?} for {variable}: {why}"));
+                return Err(error.about(Mistake::Value(flag.name, value.into())));
             }
         }
         Ok(())

@@ -9,10 +9,9 @@ use quorate_tls::Connector;
 use tracing::warn;
 
 use super::{LaunchError, ports};
-use crate::archive::Prepared;
+use crate::archive::{Prepared, unit_advice};
 use crate::config::{ClusterState, MemberConfig};
 use crate::peer::join;
-use crate::unit;
 
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
@@ -45,7 +44,13 @@ pub(super) async fn check(
             asked = is_running().await;
             matches!(asked, Ok(true))
         };
-        let start = first_start(config.cluster, async |action| archive.read(action).await, ask).await;
+        let mut advice = None;
+        let read = async |action| {
+            let reply = archive.read(action).await;
+            advice = unit_advice(&reply);
+            reply
+        };
+        let start = first_start(config.cluster, read, ask).await;
         asked?;
         let (FirstStart::AwaitRestore(obstacle) | FirstStart::Blocked(obstacle)) = &start else { return Ok(start) };
         if config.awaits_restore {
@@ -59,7 +64,7 @@ pub(super) async fn check(
         if is_alone && Instant::now() >= deadline {
             return Err(LaunchError::Archived(error));
         }
-        warn!(error, advice = unit::advice(&error).as_deref(), "waiting instead of starting an empty cluster");
+        warn!(error, advice = advice.as_deref(), "waiting instead of starting an empty cluster");
         service_manager::set_status(&format!("waiting: {error}"));
         tokio::time::sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);

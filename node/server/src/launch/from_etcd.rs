@@ -30,9 +30,6 @@ use crate::migration::Stage;
 use crate::peer::etcd::survey::{Surveyor, Witness, has_url, survey_without_leader};
 use crate::peer::join;
 
-/// The beginning of the error of a member that was added to an etcd cluster, but must not join it.
-pub(crate) const JOIN_REFUSED: &str = "refusing to join the running etcd cluster";
-
 /// The timeout of a request before a conversion. It is short, because a machine that is down delays the conversion by it.
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a request before a join. The first answer from a Quorate cluster ends the wait.
@@ -191,23 +188,23 @@ pub(super) async fn find_record(config: &MemberConfig, connector: &Connector) ->
                     found = Some((joined, &witness.members));
                     break;
                 }
-                refusal = Some(format!(
-                    "{JOIN_REFUSED}: member {:x} has run before, and would have forgotten its votes and its log. Remove \
+                refusal = Some(LaunchError::JoinRefused(format!(
+                    "member {:x} has run before, and would have forgotten its votes and its log. Remove \
                      it with `etcdctl member remove`, and add it again",
                     joined.member.0
-                ));
+                )));
             }
-            Err(mismatch) => refusal = refusal.or(Some(mismatch.to_string())),
+            Err(mismatch) => refusal = refusal.or(Some(LaunchError::Join(mismatch.to_string()))),
         }
     }
     let Some((joined, members)) = found else {
         // Without an etcd, the Quorate members are about to switch, and can then rebuild this member.
-        return refusal.filter(|_| has_etcd).map_or(Ok(None), |refusal| Err(LaunchError::Join(refusal)));
+        return refusal.filter(|_| has_etcd).map_or(Ok(None), Err);
     };
     let mut obstacles = obstacles(&surveyor.survey(&witnesses, members).await, !joined.voters.contains(&joined.member));
     obstacles.retain(|obstacle| !matches!(obstacle, Obstacle::TooFewVoters(_))); // No voter is stopped for a join.
     if !obstacles.is_empty() {
-        return Err(LaunchError::Join(format!("{JOIN_REFUSED}: {}", describe(&obstacles))));
+        return Err(LaunchError::JoinRefused(describe(&obstacles)));
     }
     Ok(Some(Joining { joined, members: Members::new(members.clone(), []) }))
 }

@@ -1,15 +1,18 @@
 //! Explains why a member cannot start: the cause in a few words, then the error, then what to do.
 
 use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 
 use quorate_member::boot::BootError;
 use quorate_member::url::Url;
+use quorate_storage::conversion::{ConversionError, Reason};
 use quorate_storage::datadir::DataDirError;
 use quorate_system::service_manager;
+use quorate_tls::TlsError;
 use tracing::error;
 
-use crate::config::{ClusterState, MemberConfig};
-use crate::launch::{JOIN_REFUSED, LaunchError};
+use crate::config::{AuthToken, ClusterState, MemberConfig};
+use crate::launch::LaunchError;
 use crate::telemetry::activity::audit;
 use crate::telemetry::logging::LogOutput;
 use crate::terminal::{escape, is_called_etcd, is_read_by_person, print_error};
@@ -23,13 +26,15 @@ pub(super) struct Failure {
     pub(super) error: String,
     /// What to do, unless `error` already says it.
     pub(super) advice: Option<String>,
+    /// The setting of the systemd unit that may fix the error.
+    unit_advice: Option<String>,
     /// The message that etcd logs for this failure.
     etcd_message: &'static str,
 }
 
 impl Failure {
     pub(super) fn new(cause: &'static str, error: &impl ToString) -> Self {
-        Self { cause, error: error.to_string(), advice: None, etcd_message: "discovery failed" }
+        Self { cause, error: error.to_string(), advice: None, unit_advice: None, etcd_message: "discovery failed" }
     }
 
     /// Explains the failed launch of a member with this configuration.
@@ -77,7 +82,7 @@ impl Failure {
             LaunchError::Join(_) if config.discovery.is_some() && config.state == ClusterState::New => {
                 ("discovery failed", None)
             }
-            LaunchError::Join(text) if text.starts_with(JOIN_REFUSED) => ("cannot join the cluster", None),
+            LaunchError::JoinRefused(_) => ("cannot join the cluster", None),
             LaunchError::Join(_) => {
                 let advice = "A member without data needs a running peer in --initial-cluster, and the --name and \
                               --initial-advertise-peer-urls that `quoratectl member list` shows for it. If it is not \
@@ -89,7 +94,7 @@ impl Failure {
             LaunchError::Auth(_) => ("cannot load the keys of --auth-token", None),
             LaunchError::Spans(_) => ("cannot use --distributed-tracing-address", None),
         };
-        let failure = Self { advice, ..Self::new(cause, error) };
+        let failure = Self { advice, unit_advice: unit_advice(config, error), ..Self::new(cause, error) };
         if matches!(error, LaunchError::Removed) {
             Self { etcd_message: "listener failed", ..failure }
         } else {
@@ -103,7 +108,7 @@ impl Failure {
         // Scripts that run the program as `etcd` may search for etcd's message.
         let (message, cause) =
             if is_called_etcd() { (self.etcd_message, Some(self.cause)) } else { (self.cause, None) };
-        let advice = self.advice.clone().into_iter().chain(unit::advice(&self.error)).reduce(|a, b| format!("{a} {b}"));
+        let advice = self.advice.clone().into_iter().chain(self.unit_advice.clone()).reduce(|a, b| format!("{a} {b}"));
         error!(is_fatal = true, cause, error = self.error, advice = advice.as_deref(), "{message}");
         service_manager::set_status(&format!("{}: {}", self.cause, self.error));
         if is_read_by_person() && !config.log_outputs.contains(&LogOutput::Stderr) {
@@ -111,6 +116,38 @@ impl Failure {
             print_error(format_args!("Error: {}\n  {}", self.cause, escape(&self.error)));
             self.advice.iter().for_each(|advice| print_error(format_args!("  Hint: {}", escape(advice))));
         }
+    }
+}
+
+/// Returns the setting of the systemd unit that may fix `error`.
+fn unit_advice(config: &MemberConfig, error: &LaunchError) -> Option<String> {
+    let of_inputs = |paths: &[&Option<PathBuf>]| unit::input_advice(paths.iter().filter_map(|path| path.as_deref()));
+    match (error, &config.auth_token) {
+        (LaunchError::Listen { address, error }, _) => unit::listener_advice(address, error.kind()),
+        (
+            LaunchError::DataDir(DataDirError::Io { path, error })
+            | LaunchError::Tls(TlsError::Unwritable { path, error }),
+            _,
+        ) => unit::file_advice(path, error.kind()),
+        (LaunchError::Tls(TlsError::Open { path, .. }), _) => unit::input_advice([path.as_path()]),
+        (LaunchError::Takeover(ConversionError { path, reason }), _) => match reason {
+            Reason::Io(error) | Reason::DataDir(DataDirError::Io { error, .. }) => {
+                unit::file_advice(path, error.kind())
+            }
+            _ => None,
+        },
+        (LaunchError::Auth(_), AuthToken::Jwt(keys)) => of_inputs(&[&keys.private_key, &keys.public_key]),
+        (LaunchError::Io(error) | LaunchError::Boot(BootError::Io(error)), _) => match error.get_ref() {
+            Some(inner) if let Some(audit::OpenError(path, error)) = inner.downcast_ref() => {
+                unit::file_advice(path, error.kind())
+            }
+            Some(inner) if inner.is::<quorate_archive::OpenError>() => {
+                let access = &config.archive.as_ref()?.access;
+                of_inputs(&[&access.credentials_file, &access.identity_file, &access.ca_file])
+            }
+            _ => config.wal_dir.iter().chain([&config.data_dir]).find_map(|path| unit::file_advice(path, error.kind())),
+        },
+        _ => None,
     }
 }
 

@@ -7,16 +7,9 @@ use quorate_etcd::go::parse_duration;
 use crate::config::Kind;
 use crate::config::table::find;
 
-/// Suggests a correction if `message` is about an invalid number or duration in a flag, a variable or the file.
-pub(super) fn hint(message: &str) -> Option<String> {
-    let (before, rest) = message.split_once("invalid value \"")?;
-    let (value, after) = rest.split_once('"')?;
-    let name = match after.strip_prefix(" for flag -").or_else(|| after.strip_prefix(" for ETCD_")) {
-        Some(named) => named.split(':').next()?,
-        None => before.strip_suffix(": ")?.rsplit(' ').next()?,
-    };
-    let flag = find(&name.to_lowercase().replace('_', "-"))?;
-    let name = flag.name;
+/// Suggests a correction if the flag `name` takes a number or a duration, and has refused `value`.
+pub(super) fn hint(name: &str, value: &str) -> Option<String> {
+    let flag = find(name)?;
     if matches!(flag.kind, Kind::Duration | Kind::Days) {
         return value.parse::<u32>().ok().map(|_| format!("Add a unit to {name}, for example {value}s."));
     }
@@ -61,7 +54,6 @@ fn in_bytes(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::config::CommandLine;
 
     /// Returns the hints for a value on the command line, in a variable and in the file.
@@ -74,7 +66,7 @@ mod tests {
             CommandLine::parse(&[], &[variable].into()),
             CommandLine::parse(&[format!("--config-file={}", file.path().display())], &[].into()),
         ]
-        .map(|parsed| hint(&parsed.err()?.message))
+        .map(|parsed| super::super::usage::hint(&parsed.err()?))
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use quorate_etcd::config_error::ConfigError;
+use quorate_etcd::config_error::{ConfigError, Mistake};
 use quorate_system::argv::closest;
 use quorate_system::secrets::redact;
 use tracing::{Level, warn};
@@ -51,10 +51,9 @@ pub(super) fn has_log_format(args: &[String], env: &BTreeMap<String, String>) ->
 /// Reports on stderr why the configuration is refused, and returns the exit code. The `warnings` come first, because a
 /// misspelled key often causes the error.
 pub(super) fn refuse(error: &ConfigError, warnings: &[String], has_log_format: bool) -> ExitCode {
-    let ConfigError { message, exit_code } = error;
+    let ConfigError { message, exit_code, mistake } = error;
     let warnings = warnings.iter().map(|warning| redact(warning));
-    let of_value = units::hint(message).filter(|_| !is_called_etcd());
-    let hint = hint(message).filter(|_| !is_called_etcd()).or_else(|| of_value.clone());
+    let hint = hint(error).filter(|_| !is_called_etcd());
     if is_read_by_person() && !has_log_format {
         warnings.for_each(|warning| print_error(format_args!("Warning: {}", escape(&warning))));
         print_error(format_args!("Error: {}", escape(message)));
@@ -65,20 +64,30 @@ pub(super) fn refuse(error: &ConfigError, warnings: &[String], has_log_format: b
     } else {
         logging::start_on_stderr(Level::INFO, Some(LogFormat::Json));
         warnings.for_each(|warning| warn!("{warning}"));
-        warn!(error = message, advice = unit::advice(message).or(of_value).as_deref(), "failed to verify flags");
+        let advice = match mistake {
+            Some(Mistake::File(path, kind)) => unit::file_advice(path, *kind),
+            Some(Mistake::Value(..)) => hint,
+            _ => None,
+        };
+        warn!(error = message, advice = advice.as_deref(), "failed to verify flags");
     }
     ExitCode::from(*exit_code)
 }
 
-/// Suggests a correction for an unknown flag or command. `message` is etcd's error message.
-fn hint(message: &str) -> Option<String> {
-    if let Some(typed) = message.strip_prefix("flag provided but not defined: -") {
-        return match typed {
-            "dev" | "members" => Some("To start a local cluster, run \"quorate dev\".".to_owned()),
-            _ => flag_meant(typed),
-        };
+/// Suggests a correction for an unknown flag, an unknown command or an invalid value.
+pub(super) fn hint(error: &ConfigError) -> Option<String> {
+    match error.mistake.as_ref()? {
+        Mistake::UnknownFlag(name) if name == "dev" || name == "members" => {
+            Some("To start a local cluster, run \"quorate dev\".".to_owned())
+        }
+        Mistake::UnknownFlag(name) => flag_meant(name),
+        Mistake::StrayWord(word) => word_meant(word),
+        Mistake::Value(flag, value) => units::hint(flag, value),
+        Mistake::File(..) => None,
     }
-    let word = message.strip_suffix("\" is not a valid flag")?.strip_prefix('"')?;
+}
+
+fn word_meant(word: &str) -> Option<String> {
     Some(match word {
         "true" | "false" => format!("Join a boolean flag and its value with \"=\", as in --enable-pprof={word}."),
         "run" | "serve" | "server" | "start" => "To start a member, run quorate without a command.".to_owned(),
@@ -120,7 +129,7 @@ mod tests {
 
     #[test]
     fn the_parsers_messages_get_hints() {
-        let hint = |line| hint(&CommandLine::parse(&words(line), &[].into()).unwrap_err().message);
+        let hint = |line| hint(&CommandLine::parse(&words(line), &[].into()).unwrap_err());
         for (line, expected) in [
             ("--datadir=x", "Did you mean --data-dir?"),
             ("-listen-client-url x", "Did you mean --listen-client-urls?"),

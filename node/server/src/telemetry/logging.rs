@@ -33,6 +33,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::background::Background;
 pub(crate) use self::output::LogOutput;
+pub(crate) use self::output::OpenError;
 use self::output::Outputs;
 use self::readable::Readable;
 pub use self::rotation::Rotation;
@@ -51,14 +52,14 @@ static BACKGROUND: OnceLock<Background> = OnceLock::new();
 
 /// Starts logging. A dedicated thread writes the lines, so logging never blocks. Call this once, and call [`flush`] before
 /// the process exits. If `format` is `None`, it is chosen as in [`start_on_stderr`].
-pub(crate) fn start(level: Level, format: Option<LogFormat>, outputs: &[LogOutput]) -> Result<(), output::OpenError> {
+pub(crate) fn start(level: Level, format: Option<LogFormat>, outputs: &[LogOutput]) -> Result<(), OpenError> {
     let format = Lines::new(format, outputs);
     let outputs = Outputs::open(outputs)?;
     let background = Background::start(
         move |level, line| outputs.write(level, line),
         |lines| tracing::error!(lines, "dropped log lines because the log output is too slow"),
     );
-    let background = background.map_err(output::OpenError::Thread)?;
+    let background = background.map_err(OpenError::Thread)?;
     subscribe(level, format, BACKGROUND.get_or_init(|| background).clone());
     Ok(())
 }

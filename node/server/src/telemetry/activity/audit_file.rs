@@ -19,7 +19,7 @@ pub(crate) struct Options {
 /// The audit log cannot be opened at startup.
 #[derive(Debug, thiserror::Error)]
 #[error("--audit-log {0}: {1}")]
-pub(crate) struct OpenError(PathBuf, io::Error);
+pub(crate) struct OpenError(pub(crate) PathBuf, pub(crate) io::Error);
 
 impl Options {
     /// Creates the file, and checks that it can be opened. Skips a pipe, because opening it would wait for its reader.
