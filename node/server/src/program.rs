@@ -101,11 +101,7 @@ fn serve(config: &MemberConfig) -> ExitCode {
     }
     // Abort on any panic. That causes an outage, but continuing after a failed assertion could lose data.
     std::panic::set_hook(Box::new(|panic| {
-        match panic
-            .payload()
-            .downcast_ref::<String>()
-            .filter(|text| text.starts_with(quorate_storage::fjall::UNREADABLE))
-        {
+        match panic.payload_as_str().filter(|_| quorate_storage::fjall::has_failed_read()) {
             Some(text) => error!(error = text, "cannot read the applied state; check the disk, and restart the member"),
             None => error!(error = panic.to_string(), "panic: this is a bug"),
         }

@@ -16,6 +16,7 @@
 //!   that the manifest does not list. Every open therefore verifies the checksum first, as does [`Backend::verify`].
 //! - A process that was killed may have left files unsynced, so every open first syncs all files.
 
+use std::cell::Cell;
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -104,8 +105,13 @@ impl Options {
     }
 }
 
-/// Begins the message of the panic with which a failed read of the tables stops the process. Its cause is the disk.
-pub const UNREADABLE: &str = "the backend cannot be read";
+thread_local!(static HAS_FAILED_READ: Cell<bool> = const { Cell::new(false) });
+
+/// Returns whether this thread panics because the backend cannot be read, and not because of a bug.
+#[must_use]
+pub fn has_failed_read() -> bool {
+    HAS_FAILED_READ.get()
+}
 
 /// The row cache has the size of the block cache divided by this number.
 const ROW_CACHE_PART: u64 = 2;
@@ -479,6 +485,7 @@ impl FjallSnapshot {
     /// same way.
     fn unreadable(&self, error: &fjall::Error) -> ! {
         damage::note_fatal(&self.handle.shared().folder.path, error);
-        panic!("{UNREADABLE}: {}: {error}", self.handle.shared().folder.path.display())
+        HAS_FAILED_READ.set(true);
+        panic!("the backend cannot be read: {}: {error}", self.handle.shared().folder.path.display())
     }
 }
