@@ -148,10 +148,12 @@ pub(super) fn v2_store(file: Bytes) -> Result<Store, Unsupported> {
 
 /// Parses the JSON of a v2 store, which is the data of etcd's Raft snapshots.
 pub(super) fn parse_v2_store(data: &[u8]) -> Result<Store, V2Error> {
-    let explain = |error: serde_json::Error| {
-        if error.to_string().starts_with("recursion limit") { V2Error::TooDeep } else { V2Error::Json(error) }
-    };
-    if data.is_empty() { Ok(Store::default()) } else { serde_json::from_slice(data).map_err(explain) }
+    if data.is_empty() { Ok(Store::default()) } else { serde_json::from_slice(data).map_err(json_error) }
+}
+
+/// serde_json distinguishes its limit on nesting from a syntax error only by the text.
+fn json_error(error: serde_json::Error) -> V2Error {
+    if error.to_string().starts_with("recursion limit") { V2Error::TooDeep } else { V2Error::Json(error) }
 }
 
 fn check_no_v2_keys(store: &Store) -> Result<(), Unsupported> {
@@ -185,4 +187,16 @@ pub(super) fn cluster(Store { root, .. }: &Store) -> Result<SnapshotContents, V2
     let removed = folder("removed_members").map(|(name, _)| id(name)).collect::<Result<Vec<_>, _>>()?;
     let version = cluster.child("version").map(|node| node.value.clone()).unwrap_or_default();
     Ok(SnapshotContents { members: (!members.is_empty()).then(|| Members::new(members, removed)), version })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deep_nesting_is_not_reported_as_damage() {
+        let error = |text: &str| json_error(serde_json::from_str::<serde_json::Value>(text).unwrap_err());
+        assert!(matches!(error(&"[".repeat(200)), V2Error::TooDeep));
+        assert!(matches!(error("[["), V2Error::Json(_)));
+    }
 }
