@@ -24,7 +24,9 @@ pub(crate) struct Refusal {
 
 impl From<tonic::Status> for Refusal {
     fn from(status: tonic::Status) -> Self {
-        Self { code: status.code() as i32, message: status.message().to_owned() }
+        let is_broken = std::error::Error::source(&status).is_some_and(|it| it.is::<tonic::transport::Error>());
+        let code = if is_broken && status.code() == tonic::Code::Unknown { -1 } else { status.code() as i32 };
+        Self { code, message: status.message().to_owned() }
     }
 }
 

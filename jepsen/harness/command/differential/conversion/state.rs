@@ -69,8 +69,7 @@ impl Client {
 }
 
 fn is_transient(refusal: &Refusal) -> bool {
-    let is_connection = refusal.message.contains("transport error") || refusal.code == Code::Cancelled as i32;
-    refusal.code == Code::Unavailable as i32 || refusal.code == -1 || is_connection
+    [Code::Unavailable as i32, Code::Cancelled as i32, -1].contains(&refusal.code)
 }
 
 /// Waits until each member answers a request that needs a quorum, with a result or with a refusal.
