@@ -90,13 +90,14 @@ pub enum Kind {
 /// A number for each [`Kind`].
 pub type Counts = [u64; 4];
 
-/// The start of the message of every refusal.
+/// The start of the message of every refusal by a member.
 pub const REFUSAL: &str = "this member is short of memory";
 
-/// Returns the error for a `client` that already holds `count` of `kind`.
-fn refusal(client: &str, kind: Kind, count: u64) -> Status {
+/// Returns the error for a `client` that already holds `count` of `kind`. Its message begins with `shortage`.
+fn refusal(shortage: &str, client: &str, kind: Kind, count: u64) -> Status {
     let things = ["connections", "streams", "watchers", "leases"][kind as usize];
-    let text =
-        format!("{REFUSAL}, and client {client} already holds {count} {things}: release those that it no longer needs");
+    let text = format!(
+        "{shortage}, and client {client} already holds {count} {things}: release those that it no longer needs"
+    );
     Status::exhausted(Limit::Memory, text)
 }

@@ -35,7 +35,8 @@ impl Memory {
 
     /// Returns the memory from which the limits of the index follow: the value of its `flag`, or else the memory itself.
     /// Unknown memory means no limit.
-    fn limit_bytes(self, flag: Option<u64>) -> u64 {
+    #[must_use]
+    pub fn limit_bytes(self, flag: Option<u64>) -> u64 {
         flag.or(self.bytes).unwrap_or(u64::MAX).max(MEMORY_BYTES_MIN)
     }
 }

@@ -87,7 +87,7 @@ pub struct Server {
     /// Delays or rejects calls while the member starts or stops.
     pub catch_up: Arc<CatchUp>,
     pub(crate) resources: Resources,
-    pub(crate) memory: MemoryUse,
+    pub(crate) memory: Arc<MemoryUse>,
     pub(crate) migration: Arc<Migration>,
     pub(crate) activity: Arc<Activity>,
     /// `None` without `--archive`.

@@ -17,6 +17,7 @@ use quorate_member::archive::FirstStart;
 use quorate_member::backend::BackendError;
 use quorate_member::boot::{BootError, Started};
 use quorate_member::lifecycle::Phase;
+use quorate_member::memory::Holdings;
 use quorate_member::peer::inquiry;
 use quorate_member::scrub::{Finding, Scrub};
 use quorate_member::service::{Settings, WallClock};
@@ -210,7 +211,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let Started { wal, applier, replica, .. } = started;
     let awaits_restore = replica.config().awaits_restore;
     let v2_watches = applier.v2_watches();
-    let memory = MemoryUse::new(sizes.memory);
+    let memory = MemoryUse::new(sizes.memory, Holdings::new(sizes.memory.memory_bytes));
     let mut applier = applier.limiting_watches(resources.backlogs.clone());
     if let Some(archiver) = &archiver {
         applier = applier.archiving(archiver.backlog.clone());

@@ -241,6 +241,17 @@ pub(crate) fn serve_peers(listener: Listener, security: Security, routes: Router
     Box::pin(accept(listener, Connections { is_for_peers: true, ..connections }))
 }
 
+/// Serves a proxy's clients as [`serve`] does, but only as far as `holdings` admits them.
+pub(crate) fn serve_within(
+    listener: Listener,
+    security: Security,
+    tuning: Tuning,
+    routes: Routes,
+    holdings: Holdings,
+) -> task::Boxed {
+    Box::pin(accept(listener, Connections { holdings: Some(holdings), ..Connections::new(security, tuning, routes) }))
+}
+
 /// Serves a member's clients as [`serve`] does, but follows the member's `gate`. Returns once the member closes its ports
 /// and all connections have ended.
 pub(crate) fn serve_clients(
@@ -320,7 +331,7 @@ async fn accept(mut listener: Listener, connections: Connections) {
 }
 
 fn report_eviction(address: RemoteAddress, hold: Option<&Hold>) {
-    if hold.is_some_and(Hold::is_revoked) {
+    if hold.and_then(Hold::revocation).is_some() {
         return shortage::report(address);
     }
     count_refusal(Limit::UnreadReplies);
@@ -356,7 +367,7 @@ struct Connections {
     rejections: Rejections,
     gate: ConnectionGate,
     is_for_peers: bool,
-    /// Set on the client ports of a member.
+    /// Set on the client ports of a member and of a gRPC proxy.
     holdings: Option<Holdings>,
 }
 

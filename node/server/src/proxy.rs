@@ -67,7 +67,7 @@ pub fn run(args: &[String]) -> Option<ExitCode> {
             return Some(ExitCode::FAILURE);
         }
     };
-    let runtime = crate::runtime::threads::builder().build();
+    let runtime = quorate_system::heap::collecting_runtime(&mut crate::runtime::threads::builder());
     let ended = runtime.map_err(|error| StartError::new(error.to_string())).and_then(|runtime| {
         let ended = runtime.block_on((command.start)(flags));
         runtime.shutdown_background();

@@ -3,8 +3,11 @@
 use pb::request_op::Request;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
+use quorate_api::etcdserverpb::lease_client::LeaseClient;
+use quorate_api::etcdserverpb::watch_request::RequestUnion;
+use tonic::Code;
 
-use super::{Proxy, get, put, serializable, started, value};
+use super::{Proxy, Watch, get, put, serializable, started, value};
 use crate::process::cluster;
 
 fn puts(count: usize, value: &str) -> pb::TxnRequest {
@@ -47,4 +50,59 @@ async fn a_higher_limit_of_the_members_applies_too() {
         assert_eq!(value(nodes[0].kv().await.range(get(&format!("{prefix}k999"))).await.unwrap()), "new");
         assert!(kv.txn(puts(1001, "")).await.unwrap_err().message().contains("too many operations"));
     }
+}
+
+const LITTLE_MEMORY: &str = "--memory-limit-bytes=33554432";
+const SHORTAGE: &str = "this proxy is short of memory, and client ip:127.0.0.1 already holds";
+
+fn watch(key: &str) -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest { key: key.to_owned().into(), ..Default::default() }
+}
+
+/// Asserts that the proxy has counted a refusal, and that it still serves a new connection.
+async fn assert_serves_others(proxy: &Proxy) {
+    assert!(proxy.metric(r#"quorate_refusals_total{limit="memory"}"#) > 0);
+    let mut other = Watch::open(proxy.channel().await, watch("other")).await;
+    KvClient::new(proxy.channel().await).put(put("other", "")).await.unwrap();
+    assert_eq!(other.next().await.events.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaked_streams_are_refused_while_another_connection_is_served() {
+    let folder = tempfile::tempdir().unwrap();
+    let nodes = started(folder.path(), 1);
+    let proxy = Proxy::grpc(folder.path(), &nodes, &[LITTLE_MEMORY]);
+    let (mut leaker, mut leaked) = (LeaseClient::new(proxy.channel().await), Vec::new());
+    let refusal = loop {
+        assert!(leaked.len() < 10_000, "no stream is refused");
+        match leaker.lease_keep_alive(tokio_stream::pending()).await {
+            Ok(stream) => leaked.push(stream),
+            Err(status) if status.code() == Code::ResourceExhausted => break status,
+            // The proxy's own memory has grown at the last moment, so it has closed the connection.
+            Err(_) => leaker = LeaseClient::new(proxy.channel().await),
+        }
+    };
+    assert!(refusal.message().starts_with(SHORTAGE), "{refusal}");
+    assert_serves_others(&proxy).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaked_watchers_are_refused_while_another_connection_is_served() {
+    let folder = tempfile::tempdir().unwrap();
+    let nodes = started(folder.path(), 1);
+    let proxy = Proxy::grpc(folder.path(), &nodes, &[LITTLE_MEMORY]);
+    let (mut leaker, mut leaked) = (Watch::open(proxy.channel().await, watch("k")).await, 0);
+    let refusal = loop {
+        leaked += 1;
+        assert!(leaked < 10_000, "no watcher is refused");
+        leaker.send(RequestUnion::CreateRequest(watch(&format!("k{leaked}")))).await;
+        match leaker.replies.message().await {
+            Ok(Some(reply)) if reply.canceled => break reply.cancel_reason,
+            Ok(Some(_)) => {}
+            // The proxy's own memory has grown at the last moment, so it has closed the connection.
+            _ => leaker = Watch::open(proxy.channel().await, watch("k")).await,
+        }
+    };
+    assert!(refusal.contains(SHORTAGE), "{refusal}");
+    assert_serves_others(&proxy).await;
 }

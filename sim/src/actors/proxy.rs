@@ -9,6 +9,7 @@ use std::ops::Range;
 use quorate_core::error::Error;
 use quorate_core::rng::Rng;
 use quorate_core::{Instant, Revision};
+use quorate_member::memory::Holdings;
 use quorate_member::proxy::cache::Cache;
 use quorate_member::proxy::namespace::Namespace;
 use quorate_member::proxy::watch::{ClientId, Config, Input, UpstreamId, Watches};
@@ -70,8 +71,8 @@ struct ProxyProcess {
 
 impl ProxyProcess {
     fn new(setup: &ProxySetup, fragment_bytes: u64, now: Nanos) -> Self {
-        let config =
-            Config { namespace: Namespace::default(), fragment_bytes, unread_bytes_max: setup.unread_bytes_max };
+        let (namespace, holdings) = (Namespace::default(), Holdings::of_proxy(u64::MAX));
+        let config = Config { namespace, fragment_bytes, unread_bytes_max: setup.unread_bytes_max, holdings };
         Self {
             watches: Watches::new(
                 config,

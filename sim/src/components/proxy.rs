@@ -12,7 +12,8 @@ mod streams;
 pub(super) const TESTS: &[Test] = tests! {
     /// Watchers share a stream to a member as soon as neither would wait for the other's history.
     "front/feeds": policy => Plain(feeds::run),
-    /// A client's progress requests are answered in order with its events, and only large responses are split.
+    /// A client's progress requests are answered in order with its events, only large responses are split, and its
+    /// watchers fit in the memory.
     "front/streams" => Plain(streams::run),
     /// A client behind a namespace sees a store of its own, and changes no other keys.
     "exercise/namespace" => OnStore(namespace::exercise),

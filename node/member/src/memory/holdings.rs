@@ -18,7 +18,7 @@ use std::time::Duration;
 use quorate_core::Instant;
 
 use super::accounts::{Accounts, Connection, MODEST_BYTES};
-use super::{Counts, Kind, USABLE_PERCENT, percent, refusal, usable};
+use super::{Counts, Kind, REFUSAL, USABLE_PERCENT, percent, refusal, usable};
 use crate::budget::Client;
 use crate::status::Status;
 
@@ -39,6 +39,8 @@ const CLOSED_HOLDER_PERCENT: u64 = 25;
 const CONNECTION_BYTES: u64 = 40 << 10;
 const STREAM_BYTES: u64 = 20 << 10;
 const WATCHER_BYTES: u64 = 512;
+/// A proxy's watcher needs a stream to a member, unless it can share one.
+const PROXIED_WATCHER_BYTES: u64 = WATCHER_BYTES + STREAM_BYTES;
 const CALL_BYTES: u64 = 4 << 10;
 /// The kernel's memory for a socket, which a measurement of the process does not include.
 const SOCKET_BYTES: u64 = 4 << 10;
@@ -52,13 +54,16 @@ const RELEASE_TIME: Duration = Duration::from_secs(1);
 /// The limit stays lowered for this long after an overload, because the closed clients return at once.
 const OVERLOAD_TIME: Duration = Duration::from_secs(30);
 
-/// The connections, streams and watchers of one member's clients. Clones share them.
+/// The connections, streams and watchers of the clients of one member or proxy. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Holdings(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
     accounts: Accounts,
+    /// The start of the message of every refusal.
+    shortage: &'static str,
+    watcher_bytes: u64,
     memory_bytes: u64,
     /// The memory that clients may hold, without the reserve.
     limit_bytes: u64,
@@ -86,11 +91,30 @@ pub struct Hold {
 }
 
 impl Holdings {
-    /// Creates the holdings of a process with `memory_bytes`.
+    /// Creates the holdings of a member with `memory_bytes`.
     #[must_use]
     pub fn new(memory_bytes: u64) -> Self {
+        Self::with(memory_bytes, REFUSAL, WATCHER_BYTES)
+    }
+
+    /// Creates the holdings of a gRPC proxy with `memory_bytes`.
+    #[must_use]
+    pub fn of_proxy(memory_bytes: u64) -> Self {
+        Self::with(memory_bytes, "this proxy is short of memory", PROXIED_WATCHER_BYTES)
+    }
+
+    fn with(memory_bytes: u64, shortage: &'static str, watcher_bytes: u64) -> Self {
         let (accounts, limit_bytes) = (Accounts::default(), usable(memory_bytes));
-        let state = State { accounts, memory_bytes, limit_bytes, now: Instant(0), overload: None, sockets: 0 };
+        let state = State {
+            accounts,
+            shortage,
+            watcher_bytes,
+            memory_bytes,
+            limit_bytes,
+            now: Instant(0),
+            overload: None,
+            sockets: 0,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -144,7 +168,8 @@ impl Holdings {
     /// The memory is used up, and this client is among the largest holders.
     pub fn add_watcher(&self, handle: &Client, key_bytes: usize) -> Result<Hold, Status> {
         // A key keeps the buffer in which it has arrived.
-        self.take(handle, Kind::Watcher, WATCHER_BYTES + 3 * key_bytes as u64)
+        let bytes = self.state().watcher_bytes + 3 * key_bytes as u64;
+        self.take(handle, Kind::Watcher, bytes)
     }
 
     fn take(&self, handle: &Client, kind: Kind, bytes: u64) -> Result<Hold, Status> {
@@ -217,7 +242,7 @@ impl State {
             && let Some(connection) = self.accounts.connection(id)
         {
             let account = self.accounts.client(&connection.client);
-            let refuse = || refusal(&connection.client, kind, account.counts[kind as usize]);
+            let refuse = || refusal(self.shortage, &connection.client, kind, account.counts[kind as usize]);
             let largest = self.accounts.largest_first().next().map_or(0, |(_, it)| it.bytes);
             if connection.bytes + bytes > MODEST_BYTES
                 && account.bytes + bytes > percent(largest, REFUSED_HOLDER_PERCENT)
@@ -272,10 +297,11 @@ impl State {
 }
 
 impl Hold {
-    /// Returns whether the connection was evicted to free its holdings.
+    /// Returns the reason if the connection was evicted to free its holdings.
     #[must_use]
-    pub fn is_revoked(&self) -> bool {
-        self.holdings.state().accounts.connection(self.connection).is_none()
+    pub fn revocation(&self) -> Option<&'static str> {
+        let state = self.holdings.state();
+        state.accounts.connection(self.connection).is_none().then_some(state.shortage)
     }
 
     /// Reports how many tasks run for the connection's calls. A stream has two. The others are unary calls, which are not

@@ -8,7 +8,7 @@
 //! The simulator checks these invariants:
 //! - A watcher gets every event that it wants once, in order and in whole revisions, whichever members serve it.
 //! - A progress notification follows all events up to its revision, and precedes all later events (`progress.rs`).
-//! - Creations are answered in the order of their requests, and only a member decides whether one is allowed.
+//! - Creations are answered in the order of their requests, and only a member can allow one.
 //! - A watcher gets only events that a member has sent for the client's own token.
 //! - The failure of a member ends no client's stream, unless the client's token is no longer accepted.
 //! - The pause of a restore ends all streams.
@@ -33,8 +33,10 @@ use self::leader::LeaderMonitor;
 use self::timers::{Timer, Timers};
 use super::Token;
 use super::namespace::Namespace;
+use crate::budget;
+use crate::memory::Holdings;
 use crate::service::watch::WatchReply;
-use crate::status::{Code, Status};
+use crate::status::{Code, Limit, Status};
 
 /// The watch ID of replies that concern a whole stream.
 const WHOLE_STREAM: i64 = -1;
@@ -63,6 +65,8 @@ pub struct Config {
     /// A client with this many bytes of unread replies gets no more events until it has read half of them. The limit is
     /// lower while the proxy is short of memory.
     pub unread_bytes_max: u64,
+    /// Decides whether there is memory for a new watcher.
+    pub holdings: Holdings,
 }
 
 /// Everything that can happen to [`Watches`]. Inputs about a stream that has ended are ignored.
@@ -72,6 +76,8 @@ pub enum Input {
     Open {
         /// The new stream.
         client: ClientId,
+        /// The connection to which the stream's watchers are attributed.
+        connection: budget::Client,
         /// The client's token.
         token: Option<Token>,
         /// The stream is to end when the cluster has no leader. (etcd: metadata `hasleader`)
@@ -115,6 +121,8 @@ pub enum Output {
     RequestProgress(UpstreamId),
     /// Close this upstream.
     Disconnect(UpstreamId),
+    /// Count a watcher that this limit has refused. Its client also gets a reply.
+    Refused(Limit),
 }
 
 /// How to open an upstream.
@@ -215,7 +223,9 @@ impl Watches {
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         self.now = now;
         match input {
-            Input::Open { client, token, requires_leader } => self.open_client(client, token, requires_leader),
+            Input::Open { client, connection, token, requires_leader } => {
+                self.open_client(client, connection, token, requires_leader)
+            }
             Input::Request { client, request, newest } => self.request(client, request, newest),
             Input::Taken(client, bytes) => self.taken(client, bytes),
             Input::Close(client) => self.remove_client(client),

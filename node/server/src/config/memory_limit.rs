@@ -10,14 +10,19 @@ use super::flags::Flags;
 
 /// The memory from which a member derives the limits of its index and its clients. 0 means the memory of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MemoryLimit(u64);
+pub(crate) struct MemoryLimit(pub(crate) u64);
 
 impl MemoryLimit {
     pub(super) fn from_flags(flags: &Flags) -> Self {
         Self(flags.uint("memory-limit-bytes"))
     }
 
-    pub(super) fn check(self) -> Result<(), ConfigError> {
+    /// Returns the memory from which the limits of this process follow.
+    pub(crate) fn bytes(self) -> u64 {
+        limits_of(Memory::of_process()).limit_bytes(Some(self.0).filter(|bytes| *bytes > 0))
+    }
+
+    pub(crate) fn check(self) -> Result<(), ConfigError> {
         let bytes @ 1..BYTES_MIN = self.0 else { return Ok(()) };
         Err(ConfigError::invalid(format!("--memory-limit-bytes={bytes} must be 0 or at least {BYTES_MIN}")))
     }

@@ -28,7 +28,7 @@ const NEGLIGIBLE_REPLY_PART: u64 = 64;
 /// The most clients that `top` receives for their connections, and the most for their leases.
 const HOLDERS_MAX: usize = 500;
 
-/// The long-lived uses of a member's memory.
+/// The long-lived uses of the memory of a member or a proxy.
 pub(crate) struct MemoryUse {
     limits: Mutex<Limits>,
     pub(crate) holdings: Holdings,
@@ -37,13 +37,8 @@ pub(crate) struct MemoryUse {
 }
 
 impl MemoryUse {
-    pub(crate) fn new(limits: Limits) -> Self {
-        Self {
-            limits: Mutex::new(limits),
-            holdings: Holdings::new(limits.memory_bytes),
-            lease_owners: Mutex::default(),
-            meter: Meter::default(),
-        }
+    pub(crate) fn new(limits: Limits, holdings: Holdings) -> Arc<Self> {
+        Arc::new(Self { limits: Mutex::new(limits), holdings, lease_owners: Mutex::default(), meter: Meter::default() })
     }
 
     pub(crate) fn limits(&self) -> Limits {
@@ -81,6 +76,31 @@ impl MemoryUse {
         if self.collect_if_tight(bytes) { self.process_bytes() + more_bytes } else { bytes }
     }
 
+    /// Measures the process, and adapts the limit of the holdings. Returns the memory of the process.
+    async fn measure(self: &Arc<Self>, now: impl Fn() -> quorate_core::Instant) -> u64 {
+        static THREAD: SideThread = SideThread::new();
+        let read = async || {
+            let memory = Arc::clone(self);
+            THREAD.run(move || memory.process_bytes()).await.expect("a measurement does not panic")
+        };
+        // The collection stays on a network thread, because the allocator releases only the caller's pages.
+        let mut process_bytes = read().await;
+        if self.collect_if_tight(process_bytes) {
+            process_bytes = read().await;
+        }
+        self.holdings.measured(now(), process_bytes);
+        process_bytes
+    }
+
+    /// Measures a process that has no index. It never returns.
+    pub(crate) async fn monitor(self: Arc<Self>) {
+        let started = Instant::now();
+        loop {
+            self.measure(|| quorate_core::Instant(0) + started.elapsed()).await;
+            tokio::time::sleep(if self.holdings.are_large() { SHORT_INTERVAL } else { CHECK_INTERVAL }).await;
+        }
+    }
+
     /// Returns the clients that hold the most.
     pub(super) fn holders(&self) -> Vec<Holder> {
         let mut clients = BTreeMap::from_iter(self.holdings.largest(HOLDERS_MAX));
@@ -105,12 +125,7 @@ impl Server {
     pub(crate) async fn monitor_memory(self: Arc<Self>) {
         let (memory, mut swept, mut reported) = (&self.memory, Instant::now(), None);
         loop {
-            // The collection stays on a network thread, because the allocator releases only the caller's pages.
-            let mut process_bytes = self.measure_process().await;
-            if memory.collect_if_tight(process_bytes) {
-                process_bytes = self.measure_process().await;
-            }
-            memory.holdings.measured(self.member.now(), process_bytes);
+            let process_bytes = memory.measure(|| self.member.now()).await;
             let index = memory.limits().index_usage(&self.member.published().view);
             if reported.replace(index) != Some(index) {
                 self.member.index_measured(index);
@@ -131,12 +146,6 @@ impl Server {
             let is_tight = memory.holdings.are_large() || index.bytes > index.limit_bytes / 2;
             tokio::time::sleep(if is_tight || is_allocator_slow { SHORT_INTERVAL } else { CHECK_INTERVAL }).await;
         }
-    }
-
-    async fn measure_process(self: &Arc<Self>) -> u64 {
-        static THREAD: SideThread = SideThread::new();
-        let server = Arc::clone(self);
-        THREAD.run(move || server.memory.process_bytes()).await.expect("a measurement does not panic")
     }
 
     /// Frees memory for a reply of `bytes` if clients hold it, because such a reply can be built between two measurements.

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use quorate_member::memory::{Hold, REFUSAL};
+use quorate_member::memory::Hold;
 use quorate_member::status::Status;
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
@@ -28,7 +28,7 @@ pub(super) fn report(address: RemoteAddress) {
     let (mut next, now) = (NEXT_LINE.lock().expect("no holder panics"), Instant::now());
     if *next <= Some(now) {
         *next = Some(now + LOG_INTERVAL);
-        warn!(remote_addr = %address, "closing connections of the client that holds the most memory; run quoratectl top");
+        warn!(remote_addr = %address, "closing connections of the client that holds the most memory; on a member, run quoratectl top");
     }
 }
 
@@ -50,8 +50,8 @@ impl<S: AsyncWrite + Unpin> Drop for Farewell<'_, S> {
     fn drop(&mut self) {
         /// Any call may have taken effect, so clients must not repeat one by themselves.
         const LAST_STREAM: u32 = u32::MAX >> 1;
-        if self.1.is_revoked() {
-            self.0.try_send_last(&goaway(LAST_STREAM, &format!("{REFUSAL}, and this client holds the most")));
+        if let Some(shortage) = self.1.revocation() {
+            self.0.try_send_last(&goaway(LAST_STREAM, &format!("{shortage}, and this client holds the most")));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `grpc-proxy start`: a proxy that understands the etcd API. It shares one watch among clients that watch the same
 //! keys, merges keep-alives for the same lease, and serves serializable ranges from a cache.
 
+mod admission;
 mod confined;
 mod forward;
 mod http;
@@ -21,12 +22,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use axum::Router;
-use axum::middleware::from_fn;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::post;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Instant;
 use quorate_etcd::pflag::Args;
 use quorate_member::budget::Limits;
+use quorate_member::memory::{self, Holdings};
 use quorate_member::proxy::cache::Cache;
 use quorate_member::proxy::namespace::Namespace;
 use quorate_member::proxy::watch::Config;
@@ -45,7 +47,7 @@ use super::command_line::Command;
 use super::discovery::discover;
 use super::flag_tables::GRPC_PROXY;
 use super::{StartError, next_step, until_signal};
-use crate::grpc::Resources;
+use crate::grpc::{MemoryUse, Resources};
 use crate::http::profiles;
 use crate::listener::{self, Routes, Tuning, not_found};
 use crate::task;
@@ -69,6 +71,7 @@ struct Proxy {
     metrics: Metrics,
     certificates: Certificates,
     resources: Resources,
+    memory: Arc<MemoryUse>,
     /// The proxy's own entry for member lists. If `None`, clients get the cluster's real members.
     advertised: Option<Advertised>,
     /// The largest request that is sent to a member.
@@ -81,7 +84,9 @@ struct Proxy {
 impl Proxy {
     fn new(options: &Options, upstream: Upstream) -> Arc<Self> {
         let namespace = Namespace::new(&options.namespace);
+        let holdings = Holdings::of_proxy(options.memory_bytes);
         let watches = Config {
+            holdings: holdings.clone(),
             namespace: namespace.clone(),
             fragment_bytes: options.send_bytes_max as u64,
             unread_bytes_max: watch::UNREAD_BYTES_MAX,
@@ -101,6 +106,7 @@ impl Proxy {
                 request_grace: REQUEST_GRACE,
                 ..Resources::limits(options.budget_bytes)
             }),
+            memory: MemoryUse::new(memory::Limits::new(options.memory_bytes), holdings),
             advertised: options.advertised.clone(),
             send_bytes_max: options.send_bytes_max,
             recv_bytes_max: options.recv_bytes_max,
@@ -134,6 +140,7 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
     let proxy = Proxy::new(&options, upstream);
     task::spawn(Arc::clone(&proxy).run_watch_timers());
     task::spawn(proxy.resources.evict_stalled_clients());
+    task::spawn(Arc::clone(&proxy.memory).monitor());
     if let Some(Advertised { url, registry: Some(registry) }) = options.advertised.clone() {
         task::spawn(Arc::clone(&proxy).stay_registered(url, registry));
     }
@@ -147,7 +154,8 @@ async fn start(flags: Args) -> Result<ExitCode, StartError> {
     }
     proxy.certificates.add(options.security.tls().into_iter().flat_map(Source::of_client_port));
     proxy.certificates.add([Source::Upstream(options.dial.connector.clone())]);
-    let serving = listener::serve(listener, options.security.clone(), options.tuning, routes(&proxy, &options));
+    let (routes, holdings) = (routes(&proxy, &options), proxy.memory.holdings.clone());
+    let serving = listener::serve_within(listener.into(), options.security.clone(), options.tuning, routes, holdings);
     info!(next_step = next_step(address), address, "started gRPC proxy");
     tokio::select! {
         () = serving => unreachable!("it serves until it is dropped"),
@@ -162,17 +170,19 @@ async fn bind(address: &str) -> Result<TcpListener, StartError> {
 
 fn routes(proxy: &Arc<Proxy>, options: &Options) -> Routes {
     let mut grpc = Router::new()
-        .route(Rpc::Range.path(), post(kv::range))
         .route(Rpc::RangeStream.path(), post(kv::range_stream))
+        .route(Rpc::Watch.path(), post(watch::serve))
+        .route(Rpc::LeaseKeepAlive.path(), post(keep_alive::serve))
+        .fallback(forward::forward)
+        // The routes below this layer are unary, so they are spared its cost.
+        .layer(from_fn_with_state(proxy.memory.holdings.clone(), admission::admit))
+        .route(Rpc::Range.path(), post(kv::range))
         .route(Rpc::Put.path(), post(kv::put))
         .route(Rpc::DeleteRange.path(), post(kv::delete_range))
         .route(Rpc::Txn.path(), post(kv::txn))
-        .route(Rpc::Watch.path(), post(watch::serve))
-        .route(Rpc::LeaseKeepAlive.path(), post(keep_alive::serve))
         .route(Rpc::LeaseTimeToLive.path(), post(keep_alive::time_to_live))
         .route(Rpc::MemberList.path(), post(members::list))
-        .route(Rpc::Usage.path(), post(usage::serve))
-        .fallback(forward::forward);
+        .route(Rpc::Usage.path(), post(usage::serve));
     if options.logs_calls {
         grpc = grpc.layer(from_fn(forward::log_call));
     }

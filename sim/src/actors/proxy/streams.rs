@@ -8,6 +8,7 @@ use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_core::Instant;
 use quorate_core::error::Error;
 use quorate_core::rng::Rng;
+use quorate_member::budget;
 use quorate_member::client::UNREACHABLE;
 use quorate_member::proxy::watch::{ClientId, Connect, Input, NEVER, Output, UpstreamId, cost};
 use quorate_member::status::{Code, Status};
@@ -137,7 +138,8 @@ impl Proxy {
         let stream = ClientStream { subscription, requests: VecDeque::new(), is_reading: false };
         self.process.clients.insert(client, stream);
         self.stream_checker.observe_open(client, token.clone(), requires_leader);
-        self.step_watches(env, oracles, now, Input::Open { client, token, requires_leader })?;
+        let connection = budget::Client::new(client.0);
+        self.step_watches(env, oracles, now, Input::Open { client, connection, token, requires_leader })?;
         requests.iter().try_for_each(|request| self.receive_watch_request(env, oracles, now, client, request))
     }
 
@@ -272,6 +274,7 @@ impl Proxy {
                 send_upstream(env, now, subscription, Event::WatchRequest { member, subscription, request });
             }
             Output::Disconnect(upstream) => self.remove_upstream(env, now, upstream),
+            Output::Refused(limit) => unreachable!("a proxy with unlimited memory has hit {limit:?}"),
         }
         Ok(None)
     }

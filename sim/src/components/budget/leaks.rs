@@ -176,7 +176,7 @@ pub(super) fn watchers(rng: &mut Rng) -> Outcome {
             is_refused
         );
         if is_refused {
-            require!(!connection.is_revoked(), "a refusal closes the connection");
+            require!(connection.revocation().is_none(), "a refusal closes the connection");
             same!("the open watchers", held(), id.unsigned_abs());
             (0..id).for_each(|id| drop(respond(&mut stream, id, false, true)));
             same!("the watchers after their cancellation", held(), 0);

@@ -10,6 +10,8 @@ use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::Instant;
 use quorate_core::error::Error;
+use quorate_member::budget::Client;
+use quorate_member::memory::{Hold, Holdings};
 use quorate_member::proxy::namespace::Namespace;
 use quorate_member::proxy::watch::{ClientId, Config, Input, NEVER, Output, UpstreamId, Watches};
 use quorate_member::service::watch::WatchReply;
@@ -18,8 +20,14 @@ use quorate_member::status::Status;
 use crate::components::Outcome;
 use crate::devices::time::MILLI;
 
+/// The memory of the proxy.
+pub(super) const MEMORY_BYTES: u64 = 32 << 20;
+
 pub(super) struct Proxy {
     pub(super) watches: Watches,
+    pub(super) holdings: Holdings,
+    /// Each stream has a connection from an address of its own.
+    connections: Vec<Hold>,
     /// The time in milliseconds.
     now: u64,
     /// The newest upstream.
@@ -79,10 +87,11 @@ fn describe(reply: &WatchReply) -> String {
 impl Proxy {
     /// Creates a proxy with the streams of clients 1 and 2.
     pub(super) fn new() -> Self {
-        let config = Config { namespace: Namespace::new("n/"), fragment_bytes: 16, unread_bytes_max: 1 << 20 };
+        let (namespace, holdings) = (Namespace::new("n/"), Holdings::of_proxy(MEMORY_BYTES));
+        let config = Config { namespace, fragment_bytes: 16, unread_bytes_max: 1 << 20, holdings: holdings.clone() };
         let (watches, last) = (Watches::new(config, u64::MAX, at(0)), UpstreamId(0));
-        let (now, polls, reading, monitor, outputs) = Default::default();
-        let mut it = Self { watches, now, last, polls, reading, monitor, outputs };
+        let (connections, now, polls, reading, monitor, outputs) = Default::default();
+        let mut it = Self { watches, holdings, connections, now, last, polls, reading, monitor, outputs };
         it.open(1).open(2);
         it
     }
@@ -90,7 +99,9 @@ impl Proxy {
     /// Opens a stream. All streams have the same token, so they can share feeds. Clients with odd numbers require a leader.
     fn open(&mut self, id: u64) -> &mut Self {
         let token = Some("token".into());
-        self.step(Input::Open { client: ClientId(id), token, requires_leader: id % 2 == 1 })
+        let connection = Client::new(id);
+        self.connections.push(self.holdings.connect(&connection, &format!("ip:{id}")).expect("there is room"));
+        self.step(Input::Open { client: ClientId(id), connection, token, requires_leader: id % 2 == 1 })
     }
 
     pub(super) fn step(&mut self, input: Input) -> &mut Self {
@@ -102,6 +113,7 @@ impl Proxy {
                 Output::Reply(to, it) => self.outputs.push(format!("{}/{} {}", to.0, it.watch_id, describe(&it))),
                 Output::End(client, _) => self.outputs.push(format!("{} ends", client.0)),
                 Output::ReadRequest(client) => assert!(self.reading.insert(client.0), "{client:?} is read twice"),
+                Output::Refused(_) => self.outputs.push("refusal".into()),
                 Output::RequestProgress(_) => self.polls.push(self.now),
                 Output::Disconnect(id) => self.outputs.extend((self.monitor != Some(id)).then(|| "close".into())),
                 Output::Connect(id, it) if it.token.is_none() => {

@@ -1,18 +1,19 @@
-//! The proxy's streams to clients: progress requests and fragments.
+//! The proxy's streams to clients: progress requests, fragments and leaked watchers.
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
+use quorate_core::Instant;
 use quorate_core::rng::Rng;
 use quorate_member::proxy::watch::{ClientId, Input};
 
-use super::bench::{Proxy, created, keys, notification, progress, put};
+use super::bench::{MEMORY_BYTES, Proxy, created, keys, notification, progress, put};
 use crate::components::Outcome;
 use crate::plan::draw::one_of;
 
 const PROGRESS: RequestUnion = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
-    [queued_requests, held_events, fragments].iter().try_for_each(|part| part(&mut Proxy::new(), rng))
+    [queued_requests, held_events, fragments, leaked_watchers].iter().try_for_each(|part| part(&mut Proxy::new(), rng))
 }
 
 /// Each progress request gets one answer, and never one with a revision before the watcher's creation.
@@ -50,6 +51,27 @@ fn held_events(it: &mut Proxy, rng: &mut Rng) -> Outcome {
             it.answer(created(8)).answer(progress(8)).gives("1/-1 progress 8")
         }
     }
+}
+
+/// Without memory, the largest holder gets no more watchers until it cancels one. Its refusal waits for the earlier creations.
+fn leaked_watchers(it: &mut Proxy, rng: &mut Rng) -> Outcome {
+    let (before, _) = it.holdings.usage();
+    // A few watchers with this key exceed the share of the memory that clients may always hold.
+    let large = pb::WatchCreateRequest { key: vec![b'a'; 100_000].into(), ..keys("a", 0) };
+    let leaked = 7 + rng.below(4);
+    for _ in 0..leaked {
+        it.watch(1, large.clone());
+    }
+    it.create(1, large.clone()).gives("probe")?;
+    it.holdings.measured(Instant(0), MEMORY_BYTES / 100 * 90 - (16 << 10));
+    it.create(1, large.clone()).gives("refusal")?;
+    it.answer(created(5)).gives(&format!("1/{leaked} created, 1/-1 canceled, close"))?;
+    it.request(1, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })).gives("1/0 canceled")?;
+    it.create(1, large.clone()).gives("probe")?;
+    it.create(2, large).answer(created(5)).gives("2/0 created, probe, close")?;
+    it.step(Input::Close(ClientId(1))).step(Input::Close(ClientId(2)));
+    same!("the memory of clients without streams", it.holdings.usage().0, before);
+    Ok(())
 }
 
 /// A large response is split only for a watcher that accepts fragments. The proxy's own replies have the latest term.

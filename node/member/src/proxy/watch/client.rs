@@ -18,6 +18,8 @@ use super::feed::{Event, FeedId, Range};
 use super::progress::Round;
 use super::timers::Timer;
 use super::{ClientId, Output, Token, WatcherId, Watches, cost};
+use crate::budget;
+use crate::memory::Hold;
 use crate::service::watch::{WatchReply, fragments};
 use crate::status::Status;
 
@@ -36,8 +38,9 @@ const RESUME_INTERVAL: Duration = Duration::from_millis(20);
 /// The next group waits for at most this long until the previous one has caught up.
 const GROUP_TIME_MAX: Duration = Duration::from_millis(500);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Client {
+    pub(super) connection: budget::Client,
     pub(super) token: Option<Token>,
     pub(super) requires_leader: bool,
     pub(super) watchers: BTreeMap<i64, Watcher>,
@@ -82,11 +85,19 @@ pub(super) struct Watcher {
     fragment: bool,
     progress_notify: bool,
     last_reply: Instant,
+    _memory: Hold,
 }
 
 impl Watcher {
     /// A watcher whose first event has revision `next` or a later one. It was created at revision `announced`.
-    pub(super) fn new(range: Range, create: &pb::WatchCreateRequest, next: i64, announced: i64, now: Instant) -> Self {
+    pub(super) fn new(
+        range: Range,
+        create: &pb::WatchCreateRequest,
+        next: i64,
+        announced: i64,
+        now: Instant,
+        memory: Hold,
+    ) -> Self {
         use pb::watch_create_request::FilterType;
         Self {
             range,
@@ -100,6 +111,7 @@ impl Watcher {
             fragment: create.fragment,
             progress_notify: create.progress_notify,
             last_reply: now,
+            _memory: memory,
         }
     }
 
@@ -123,11 +135,33 @@ impl Watches {
         self.client(client).watchers.get_mut(&id).expect("nothing refers to a watcher after it was removed")
     }
 
-    pub(super) fn open_client(&mut self, id: ClientId, token: Option<Token>, requires_leader: bool) {
+    pub(super) fn open_client(
+        &mut self,
+        id: ClientId,
+        connection: budget::Client,
+        token: Option<Token>,
+        requires_leader: bool,
+    ) {
         if requires_leader && self.leader.is_lost {
             return self.out.push(Output::End(id, Error::NoLeader.into()));
         }
-        self.clients.insert(id, Client { token, requires_leader, ..Client::default() });
+        let client = Client {
+            connection,
+            token,
+            requires_leader,
+            watchers: BTreeMap::new(),
+            next_id: 0,
+            creations: BTreeMap::new(),
+            postponed: None,
+            round: None,
+            is_reading: false,
+            unread: 0,
+            is_full: false,
+            resumed: 0,
+            group: Vec::new(),
+            group_began: Instant::default(),
+        };
+        self.clients.insert(id, client);
         self.read_request(id);
     }
 

@@ -4,15 +4,17 @@
 
 use std::time::Duration;
 
+use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
 
 use super::client::{Client, Watcher};
 use super::feed::Range;
 use super::timers::Timer;
-use super::{ClientId, Connect, NEVER, Purpose, UpstreamId, WHOLE_STREAM, Watches, is_permanent, is_undecided};
+use super::{ClientId, Connect, NEVER, Output, Purpose, UpstreamId, WHOLE_STREAM, Watches, is_permanent, is_undecided};
 use crate::client::backoff;
+use crate::memory::Hold;
 use crate::service::watch::WatchReply;
-use crate::status::Status;
+use crate::status::{Limit, Status};
 
 /// How long the first probe waits for its member. Each retry waits this much longer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +34,9 @@ pub(super) struct Creation {
     /// The client may have seen this revision already, so a watcher "from now on" should start after it.
     newest: i64,
     pub(super) upstream: Option<UpstreamId>,
-    /// The member's decision, once there is one.
+    /// `None` if the proxy has no memory for the watcher.
+    memory: Option<Hold>,
+    /// The member's decision, once there is one, or the proxy's refusal.
     pub(super) answer: Option<pb::WatchResponse>,
     probes: u32,
     stale_answers: u32,
@@ -55,17 +59,23 @@ impl Watches {
     pub(super) fn begin_creation(&mut self, id: ClientId, request: pb::WatchCreateRequest, newest: i64) {
         self.last_probe += 1;
         let (number, token) = (self.last_probe, self.client(id).token.clone());
+        let admitted = self.config.holdings.add_watcher(&self.clients[&id].connection, request.encoded_len());
+        let cancel_reason = admitted.as_ref().err().map(Status::to_go_string);
         let creation = Creation {
             range: Range::new(&self.config.namespace, &request, token),
             request,
             newest: newest.max(self.newest.revision),
             upstream: None,
+            memory: admitted.ok(),
             answer: None,
             probes: 0,
             stale_answers: 0,
         };
         self.client(id).creations.insert(number, creation);
-        self.probe((id, number));
+        let Some(cancel_reason) = cancel_reason else { return self.probe((id, number)) };
+        self.out.push(Output::Refused(Limit::Memory));
+        let header = Some(self.newest);
+        self.decide((id, number), pb::WatchResponse { header, canceled: true, cancel_reason, ..Default::default() });
     }
 
     fn creation(&mut self, (client, number): ProbeId) -> &mut Creation {
@@ -113,6 +123,11 @@ impl Watches {
             self.newest = header;
         }
         self.timers.cancel(Timer::Probe(id));
+        self.decide(id, answer);
+    }
+
+    /// Records the `answer` to a create request, and finishes the creations that no longer wait for an earlier one.
+    fn decide(&mut self, id: ProbeId, answer: pb::WatchResponse) {
         self.creation(id).answer = Some(answer);
         while let Some(first) = self.client(id.0).creations.first_entry().filter(|it| it.get().answer.is_some()) {
             let creation = first.remove();
@@ -121,8 +136,8 @@ impl Watches {
         self.continue_requests(id.0);
     }
 
-    /// Creates or refuses a watcher, as its member has decided.
-    fn finish_creation(&mut self, id: ClientId, Creation { request, range, answer, .. }: Creation) {
+    /// Creates or refuses a watcher, as its answer decides.
+    fn finish_creation(&mut self, id: ClientId, Creation { request, range, answer, memory, .. }: Creation) {
         let answer = answer.expect("only answered creations are finished");
         let header = answer.header.unwrap_or_default();
         let created = WatchReply { header: Some(header), created: true, ..WatchReply::default() };
@@ -136,7 +151,8 @@ impl Watches {
                 self.await_new_watcher((id, watch_id));
                 self.reply(id, WatchReply { watch_id, ..created });
                 let next = if request.start_revision == 0 { header.revision + 1 } else { request.start_revision };
-                let watcher = Watcher::new(range, &request, next, header.revision, self.now);
+                let memory = memory.expect("a creation without memory is refused");
+                let watcher = Watcher::new(range, &request, next, header.revision, self.now, memory);
                 self.client(id).watchers.insert(watch_id, watcher);
                 // Only a member knows whether a past revision is compacted.
                 if next <= header.revision { self.add_feed((id, watch_id)) } else { self.attach((id, watch_id)) }

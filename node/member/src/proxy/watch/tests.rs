@@ -52,11 +52,21 @@ fn brief(reply: &WatchReply) -> String {
 impl Scenario {
     /// Clients 1 and 2 have streams with the same token, and client 3 has another one. Client 1 requires a leader.
     fn new() -> Self {
-        let config = Config { namespace: Namespace::default(), fragment_bytes: 1 << 20, unread_bytes_max: 2_000 };
+        let config = Config {
+            namespace: Namespace::default(),
+            fragment_bytes: 1 << 20,
+            unread_bytes_max: 2_000,
+            holdings: Holdings::of_proxy(u64::MAX),
+        };
         let (watches, upstreams) = (Watches::new(config, u64::MAX, Instant(0)), BTreeMap::new());
         let mut it = Self { watches, now: Instant(0), upstreams, received: Vec::new(), unread: 0, has_leader: true };
         for (n, token) in [(1, "a"), (2, "a"), (3, "b")] {
-            it.step(Input::Open { client: ClientId(n), token: Some(token.into()), requires_leader: n == 1 });
+            it.step(Input::Open {
+                client: ClientId(n),
+                connection: budget::Client::new(n),
+                token: Some(token.into()),
+                requires_leader: n == 1,
+            });
         }
         it
     }
@@ -78,7 +88,7 @@ impl Scenario {
                 }),
                 Output::Connect(id, connect) => drop(self.upstreams.insert(id, connect)),
                 Output::Disconnect(id) => drop(self.upstreams.remove(&id)),
-                Output::ReadRequest(_) | Output::RequestProgress(_) => {}
+                Output::ReadRequest(_) | Output::RequestProgress(_) | Output::Refused(_) => {}
             }
         }
     }

@@ -10,7 +10,7 @@ use quorate_tls::{
 };
 
 use super::members::{Advertised, Registry};
-use crate::config::{MemoryBudget, is_loopback};
+use crate::config::{MemoryBudget, MemoryLimit, is_loopback};
 use crate::listener::{Security, Tuning};
 use crate::proxy::StartError;
 use crate::proxy::connection::Dial;
@@ -30,6 +30,8 @@ pub(super) struct Options {
     pub(super) send_bytes_max: usize,
     pub(super) recv_bytes_max: usize,
     pub(super) budget_bytes: u64,
+    /// The memory from which the limits for connections, streams and watchers follow.
+    pub(super) memory_bytes: u64,
     pub(super) orders_serializable: bool,
     pub(super) logs_calls: bool,
     pub(super) has_profiles: bool,
@@ -59,7 +61,8 @@ impl Options {
             return Err(StartError::new("--endpoints is empty"));
         }
         let budget = MemoryBudget::new(flags.uint("memory-budget-bytes"));
-        budget.check().map_err(|error| StartError::new(error.to_string()))?;
+        let memory_limit = MemoryLimit(flags.uint("memory-limit-bytes"));
+        budget.check().and(memory_limit.check()).map_err(|error| StartError::new(error.to_string()))?;
         Ok(Self {
             listen_addr: flags.string("listen-addr").to_owned(),
             security: Security::new(acceptor.clone(), acceptor.is_none(), false),
@@ -83,6 +86,7 @@ impl Options {
             send_bytes_max: bytes(flags, "max-send-bytes", 2 << 20),
             recv_bytes_max: bytes(flags, "max-recv-bytes", i32::MAX as usize),
             budget_bytes: budget.bytes(),
+            memory_bytes: memory_limit.bytes(),
             orders_serializable: flags.bool("experimental-serializable-ordering"),
             logs_calls: flags.bool("experimental-enable-grpc-logging"),
             has_profiles: flags.bool("enable-pprof"),

@@ -28,6 +28,7 @@ use super::Proxy;
 use super::forward::token;
 use crate::grpc::messages;
 use crate::task;
+use crate::telemetry::metrics::refusals::count_refusal;
 
 /// A client may have this many bytes of unread replies before its watchers are paused.
 pub(super) const UNREAD_BYTES_MAX: u64 = 4 << 20;
@@ -159,6 +160,7 @@ impl Proxy {
                     // If the queue is full, the answers to the requests in it will do.
                     let _ = streams.upstreams[&upstream].requests.try_send(pb::WatchRequest { request_union });
                 }
+                Output::Refused(limit) => count_refusal(limit),
                 Output::Disconnect(upstream) => drop(streams.upstreams.remove(&upstream)),
             }
         }
@@ -175,7 +177,7 @@ impl Proxy {
     }
 
     fn open_stream(self: &Arc<Self>, request: tonic::Request<Streaming<pb::WatchRequest>>) -> Replies {
-        let (metadata, _, requests) = request.into_parts();
+        let (metadata, extensions, requests) = request.into_parts();
         let ((replies, receiver), may_read) = (mpsc::unbounded_channel(), Arc::new(Notify::new()));
         let client = {
             let mut streams = self.watches.streams();
@@ -186,7 +188,8 @@ impl Proxy {
             client
         };
         let requires_leader = metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true");
-        self.step(Input::Open { client, token: token(&metadata), requires_leader });
+        let connection = self.resources.client(&extensions).clone();
+        self.step(Input::Open { client, connection, token: token(&metadata), requires_leader });
         Replies { proxy: Arc::clone(self), client, receiver, taken: 0 }
     }
 
