@@ -85,7 +85,7 @@ pub trait Recipe {
 fn without_code(status: Status) -> Status {
     let keeps_code = matches!(Reason::of(&status.message), Reason::Error(Error::TimeoutWaitApplied | Error::Stopped));
     let known = is_etcd_error(&status.message) && !keeps_code;
-    if known { Status::new(Code::Unknown, status.message) } else { status }
+    if known { Status { code: Code::Unknown, ..status } } else { status }
 }
 
 fn revision_of(header: Option<pb::ResponseHeader>) -> i64 {

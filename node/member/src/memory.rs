@@ -18,7 +18,7 @@ use quorate_core::store::View;
 pub use self::holdings::{Hold, Holdings};
 pub use self::leases::LeaseOwners;
 pub use crate::status::SHORT_OF_MEMORY as REFUSAL;
-use crate::status::{Code, Status};
+use crate::status::{Limit, Status};
 
 /// The share of the memory that can be in use before anything is refused.
 const USABLE_PERCENT: u64 = 90;
@@ -91,10 +91,11 @@ pub enum Kind {
 /// A number for each [`Kind`].
 pub type Counts = [u64; 4];
 
-/// Returns the error for a `client` that already holds `count` of `kind`.
-fn refusal(client: &str, kind: Kind, count: u64) -> Status {
+/// Returns the error for a `client` that already holds `count` of `kind`. Its message begins with `shortage`.
+fn refusal(shortage: &str, client: &str, kind: Kind, count: u64) -> Status {
     let things = ["connections", "streams", "watchers", "leases"][kind as usize];
-    let text =
-        format!("{REFUSAL}, and client {client} already holds {count} {things}: release those that it no longer needs");
-    Status::new(Code::ResourceExhausted, text)
+    let text = format!(
+        "{shortage}, and client {client} already holds {count} {things}: release those that it no longer needs"
+    );
+    Status::exhausted(Limit::Memory, text)
 }

@@ -2,11 +2,13 @@
 
 #[cfg(feature = "grpc")]
 mod grpc;
+mod limit;
 mod reason;
 
 use quorate_core::Revision;
 use quorate_core::error::Error;
 
+pub use self::limit::Limit;
 pub(crate) use self::reason::{ACCESS_ENDED, BACKUP_DENIED};
 pub use self::reason::{COMPACTED, PREFIX_QUOTA, Reason, SHORT_OF_MEMORY, UNREACHABLE, is_etcd_error, is_go_string};
 
@@ -34,20 +36,34 @@ pub enum Code {
 }
 
 /// A gRPC status that is independent of the transport. The simulator's clients receive it directly.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Status {
     /// The kind of failure.
     pub code: Code,
     /// The message, which clients match on.
     pub message: String,
+    /// The limit that has refused the call, for the metrics. It is not sent, so comparisons ignore it.
+    pub limit: Option<Limit>,
+}
+
+impl PartialEq for Status {
+    fn eq(&self, other: &Self) -> bool {
+        self.code == other.code && self.message == other.message
+    }
 }
 
 impl Status {
     /// Creates a status that does not correspond to an [`Error`].
     #[must_use]
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), limit: None }
+    }
+
+    /// Creates the status of a call that exceeds `limit`, with the code [`Code::ResourceExhausted`].
+    #[must_use]
+    pub fn exhausted(limit: Limit, message: impl Into<String>) -> Self {
+        Self { limit: Some(limit), ..Self::new(Code::ResourceExhausted, message) }
     }
 
     /// Formats the status as Go does. etcd embeds this form in other messages.
@@ -91,7 +107,7 @@ impl Code {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        Self::new(code(&error), error.to_string())
+        Self { limit: Limit::of(&error), ..Self::new(code(&error), error.to_string()) }
     }
 }
 

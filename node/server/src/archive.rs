@@ -161,7 +161,7 @@ impl Prepared {
             tokio::select! {
                 Some(first) = running.join_next() => {
                     let finished = std::iter::successors(Some(first), |_| running.try_join_next());
-                    replies.extend(finished.flatten().inspect(|(_, reply)| monitor.count(reply)));
+                    replies.extend(finished.flatten().inspect(|(_, reply)| monitor.observe_reply(reply)));
                 }
                 Some(_) = proposals.next() => {}
                 changed = stage.changed() => if changed.is_err() {
@@ -190,13 +190,19 @@ impl Archiving {
     }
 }
 
+/// Returns the setting of the systemd unit that may fix a failed request.
+pub(crate) fn unit_advice(reply: &Reply) -> Option<String> {
+    let Reply::Failed(failure) = reply else { return None };
+    failure.file.as_ref().and_then(|(path, kind)| crate::unit::file_advice(path, *kind))
+}
+
 async fn carry_out(bucket: Bucket, request: Request) -> (Ticket, Reply) {
     (request.ticket, run_within(request.timeout, &bucket, request.action).await)
 }
 
 async fn run_within(time: Duration, bucket: &Bucket, action: Action) -> Reply {
     let reply = timeout(time, bucket.run(action)).await;
-    reply.unwrap_or_else(|_| Reply::Failed("the storage has not answered in time".into()))
+    reply.unwrap_or_else(|_| Reply::failed("the storage has not answered in time"))
 }
 
 fn wall_time() -> WallTime {

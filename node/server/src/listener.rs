@@ -66,7 +66,7 @@ pub(crate) use self::streams::{after_neighbours, has_neighbours, spawn_neighbour
 pub(crate) use self::upgrade::Successor;
 use crate::http2::frame;
 use crate::task;
-use crate::telemetry::metrics::refusals::Limit;
+use crate::telemetry::metrics::refusals::{Limit, count_refusal};
 
 /// The largest HTTP/2 frame that a peer may send. The default is 16 KiB, and the sender makes a system call per frame.
 const PEER_FRAME_BYTES_MAX: u32 = 256 << 10;
@@ -172,7 +172,7 @@ impl Security {
             && self.allows_plain
         {
             let first = tokio::time::timeout(opening::LIMIT, stream.first_byte()).await;
-            let first = first.inspect_err(|_| Limit::FirstRequest.count()).map_err(|_| opening::overdue())??;
+            let first = first.inspect_err(|_| count_refusal(Limit::FirstRequest)).map_err(|_| opening::overdue())??;
             return Ok((first == Some(HANDSHAKE)).then_some(tls));
         }
         Ok(self.tls.as_ref())
@@ -239,6 +239,17 @@ pub fn serve(
 pub(crate) fn serve_peers(listener: Listener, security: Security, routes: Router) -> task::Boxed {
     let connections = Connections::new(security, Tuning::default(), routes.into());
     Box::pin(accept(listener, Connections { is_for_peers: true, ..connections }))
+}
+
+/// Serves a proxy's clients as [`serve`] does, but only as far as `holdings` admits them.
+pub(crate) fn serve_within(
+    listener: Listener,
+    security: Security,
+    tuning: Tuning,
+    routes: Routes,
+    holdings: Holdings,
+) -> task::Boxed {
+    Box::pin(accept(listener, Connections { holdings: Some(holdings), ..Connections::new(security, tuning, routes) }))
 }
 
 /// Serves a member's clients as [`serve`] does, but follows the member's `gate`. Returns once the member closes its ports
@@ -320,10 +331,10 @@ async fn accept(mut listener: Listener, connections: Connections) {
 }
 
 fn report_eviction(address: RemoteAddress, hold: Option<&Hold>) {
-    if hold.is_some_and(Hold::is_revoked) {
+    if hold.and_then(Hold::revocation).is_some() {
         return shortage::report(address);
     }
-    Limit::UnreadReplies.count();
+    count_refusal(Limit::UnreadReplies);
     warn!(remote_addr = %address, "closed a connection that holds memory and does not read its replies");
 }
 
@@ -339,7 +350,7 @@ impl Slots {
         if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
             return slot;
         }
-        Limit::Connections.count();
+        count_refusal(Limit::Connections);
         warn!(local_addr = self.local_addr, "too many connections: not accepting new ones until some are closed");
         Arc::clone(&self.free).acquire_owned().await.expect("never closed")
     }
@@ -356,7 +367,7 @@ struct Connections {
     rejections: Rejections,
     gate: ConnectionGate,
     is_for_peers: bool,
-    /// Set on the client ports of a member.
+    /// Set on the client ports of a member and of a gRPC proxy.
     holdings: Option<Holdings>,
 }
 
@@ -396,7 +407,7 @@ impl Connections {
             RemoteAddress::Unix => None,
         };
         let accepted = self.gate.unless_late(Gate::closes_ports, acceptor.accept(stream, ip)).await;
-        let accepted = accepted.transpose().inspect_err(|rejected| Limit::count_error(&rejected.reason));
+        let accepted = accepted.transpose().inspect_err(|it| count_refusal(it.is_late.then_some(Limit::FirstRequest)));
         let Some(accepted) = accepted? else { return Ok(()) };
         let is_identified = self.security.has_user_certs && accepted.stream.get_ref().1.peer_certificates().is_some();
         let certificate = is_identified
@@ -461,7 +472,7 @@ impl Connections {
             () = streams.run(hold, connection) => Ok(()),
             Some(()) = OptionFuture::from(pulse.as_deref().map(Pulse::dead)) => Ok(()),
             Err(_) = tokio::time::timeout(self.first_request_max, first_request) => {
-                Limit::FirstRequest.count();
+                count_refusal(Limit::FirstRequest);
                 Err(Rejected::new(&opening::overdue()))
             }
         }

@@ -13,7 +13,7 @@ use quorate_core::store::{GroupSize, Growth, View};
 
 use super::Method as _;
 pub use crate::status::PREFIX_QUOTA as REFUSAL;
-use crate::status::{Code, Status};
+use crate::status::{Limit, Status};
 
 /// Kubernetes writes a revision to this key before it compacts up to that revision, and skips the compaction if the write fails.
 pub(crate) const COMPACTOR_KEY: &str = "compact_rev_key";
@@ -176,7 +176,7 @@ impl Demand<'_> {
              allows {allowed}{}",
             self.remedy()
         );
-        Status::new(Code::ResourceExhausted, text)
+        Status::exhausted(Limit::PrefixQuota, text)
     }
 
     /// Returns the end of a refusal because of the history, for which deleting keys makes no room.
