@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
+use quorate_core::entry::{Configuration, Identity, Recovered, RecoveryState};
 use quorate_core::format::codec;
 use quorate_core::replica::{Config, PeerMessage, Replica};
-use quorate_core::{BootId, ClusterId, Generation, Incarnation, Instant, LogIndex, NodeId, Term, raft};
+use quorate_core::{BootId, ClusterId, Incarnation, Instant, LogIndex, NodeId, Term, raft};
 use quorate_member::driver::Driver;
 use quorate_member::driver::io::{Effects, Event};
 use quorate_member::lifecycle::Phase;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
-use quorate_core::{BootId, ClusterId, Generation, LogIndex, Term, raft};
+use quorate_core::entry::{Configuration, Identity, Recovered, RecoveryState};
+use quorate_core::{BootId, ClusterId, LogIndex, Term, raft};
 
 use super::io::{Input, Output};
 use super::*;

@@ -1,12 +1,12 @@
 //! Rare cases of startup and shutdown. The simulator covers the common cases under faults.
 
-use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
+use quorate_core::entry::{Configuration, Identity, Recovered, RecoveryState};
 use quorate_core::replica;
 use quorate_core::replica::io::Input;
 use quorate_core::request::Member;
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
-use quorate_core::{BootId, ClusterId, Generation, Incarnation, NodeId, raft};
+use quorate_core::{BootId, ClusterId, Incarnation, NodeId, raft};
 
 use super::*;
 use crate::applier;

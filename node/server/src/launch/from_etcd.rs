@@ -5,12 +5,11 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_core::entry::{HardState, Identity, Recovered, RecoveryState};
+use quorate_core::entry::{Identity, Recovered, RecoveryState};
 use quorate_core::replica::Replica;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
 use quorate_core::store::StateHash;
-use quorate_core::{Generation, LogIndex, Term};
 use quorate_etcd::adapter::{self, Adapter};
 use quorate_etcd::etcd_dir::{Unsupported, incarnation};
 use quorate_etcd::peer::{ConversionWait, Decision, Majority, Obstacle, Survey};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::command::Command;
-use quorate_core::entry::{Configuration, FEATURE_LEVEL, HardState, Identity, Recovered, RecoveryState};
+use quorate_core::entry::{Configuration, Identity, Recovered, RecoveryState};
 use quorate_core::replica::Config;
 use quorate_core::replica::io::Request;
 use quorate_core::request::{Member, PutRequest};
-use quorate_core::{Blob, BootId, ClusterId, Generation, Incarnation, LogIndex, NodeId, Term, raft};
+use quorate_core::{Blob, BootId, ClusterId, Generation, Incarnation, NodeId, raft};
 
 pub(crate) const MILLI: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use quorate_core::entry::{Configuration, Entry, HardState, Identity, Payload, Record, Recovered, RecoveryState};
 use quorate_core::rng::Rng;
-use quorate_core::{Generation, Incarnation, LogIndex, NodeId, Term};
+use quorate_core::{Incarnation, LogIndex, NodeId};
 
 use crate::components::below;
 use crate::plan::addresses::CLUSTER;
