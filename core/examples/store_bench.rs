@@ -36,14 +36,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, f64) {
 
 fn put(index: u64, key: &str, value: &Blob) -> Entry {
     let origin = Origin { member: NodeId(2), boot_id: BootId(1), sequence: index };
-    let command = Command::Put(PutRequest {
-        key: Blob::copy(key.as_bytes()),
-        value: value.clone(),
-        lease: None,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    });
+    let command = Command::Put(PutRequest::new(Blob::copy(key.as_bytes()), value.clone()));
     let payload = Payload::Command(codec::encode(&Proposal::new(origin.into(), command, Author::Nobody)));
     Entry { term: Term(1), index: LogIndex(index), payload }
 }

@@ -99,14 +99,7 @@
 //! assert_eq!(driver.replica.status().term, Term(1));
 //!
 //! // Put a key. The response arrives after the entry has been persisted, committed and applied.
-//! let put = PutRequest {
-//!     key: "greeting".into(),
-//!     value: "hello".into(),
-//!     lease: None,
-//!     prev_kv: false,
-//!     ignore_value: false,
-//!     ignore_lease: false,
-//! };
+//! let put = PutRequest::new("greeting", "hello");
 //! driver.run(now, Input::Requests(vec![(RequestId(1), Request::Command(Command::Put(put).into()))]));
 //! let result = PutResult { revision: Revision(2), prev_kv: None };
 //! assert_eq!(driver.responses[&RequestId(1)], Ok(Response::Outcome(OperationResult::V3(Outcome::Put(result)))));

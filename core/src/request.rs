@@ -164,6 +164,15 @@ pub struct PutRequest {
     pub ignore_lease: bool,
 }
 
+impl PutRequest {
+    /// Creates a put without a lease, with default options.
+    #[must_use]
+    pub fn new(key: impl Into<Blob>, value: impl Into<Blob>) -> Self {
+        let (key, value) = (key.into(), value.into());
+        Self { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false }
+    }
+}
+
 /// Deletes a range of keys. (etcd: DeleteRangeRequest)
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[bincode(decode_context = "Source")]

@@ -71,14 +71,7 @@ fn some_records() -> Vec<Record> {
 }
 
 fn some_commands() -> Vec<Proposal> {
-    let put = PutRequest {
-        key: "key".into(),
-        value: "value".into(),
-        lease: Some(LeaseId(1)),
-        prev_kv: true,
-        ignore_value: false,
-        ignore_lease: false,
-    };
+    let put = PutRequest { lease: Some(LeaseId(1)), prev_kv: true, ..PutRequest::new("key", "value") };
     let compare = Compare {
         range: KeyRange::From("key".into()),
         result: CompareResult::Greater,

@@ -8,6 +8,7 @@ use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
 use quorate_core::replica::{Replica, io};
+use quorate_core::request::PutRequest;
 use quorate_core::rows::MemRows;
 use quorate_core::store::{ReplyLimits, StateHash, Store};
 use quorate_core::{
@@ -15,13 +16,13 @@ use quorate_core::{
     restore, v2,
 };
 
-use crate::support::{config, put_request, recovered};
+use crate::support::{config, recovered};
 
 const OWN: Provenance = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(2), sequence: 3 });
 const TICK: v2::Command = v2::Command::Tick(v2::Tick { after: 0, elapsed: 5, index: 6, wall_clock: 7 });
 
 fn put(key: &'static str, value: Blob) -> Command {
-    Command::Put(put_request(key, value))
+    Command::Put(PutRequest::new(key, value))
 }
 
 fn create_role(name: &str) -> v2::Command {

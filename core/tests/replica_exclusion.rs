@@ -10,7 +10,7 @@ use quorate_core::request::{Member as MemberInfo, *};
 use quorate_core::rows::RowWrite;
 use quorate_core::{Incarnation, NodeId};
 
-use crate::support::{self, Cluster, HASHES, MILLI, NOTHING, command, put, put_request, record};
+use crate::support::{self, Cluster, HASHES, MILLI, NOTHING, command, put, record};
 
 fn config(member: u64) -> Config {
     let initial_members = (1..=5).map(record).collect();
@@ -34,7 +34,7 @@ fn decide_on_flipped_bits(cluster: &mut Cluster, at: &[NodeId]) {
         let write = RowWrite { key, value: Some("w".into()) };
         member.rows.write(&[write]);
     }
-    let op = |key: &'static str| RequestOp::Put(put_request(key, "1"));
+    let op = |key: &'static str| RequestOp::Put(PutRequest::new(key, "1"));
     let target = CompareTarget::Value("v".into());
     let compare = Compare { range: KeyRange::Key("k".into()), result: CompareResult::Equal, target };
     let txn = TxnRequest { compare: vec![compare], success: vec![op("then")], failure: vec![op("else")] };

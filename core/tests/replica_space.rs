@@ -95,14 +95,13 @@ fn puts_fail_while_a_majority_is_short() {
 fn other_small_writes_leave_room_for_the_record_of_a_compaction() {
     let (mut cluster, member) = (elected(1), NodeId(1));
     let record = |ignore_value| {
-        let key = || "compact_rev_key".into();
+        let key = "compact_rev_key";
         let compare = Compare {
-            range: KeyRange::Key(key()),
+            range: KeyRange::Key(key.into()),
             result: CompareResult::Equal,
             target: CompareTarget::Value("1".into()),
         };
-        let put =
-            PutRequest { key: key(), value: "".into(), lease: None, prev_kv: false, ignore_value, ignore_lease: false };
+        let put = PutRequest { ignore_value, ..PutRequest::new(key, "") };
         command(Command::Txn(TxnRequest {
             compare: vec![compare],
             success: vec![RequestOp::Put(put)],

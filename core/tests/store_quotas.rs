@@ -9,14 +9,12 @@ use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
 use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::quota::{self, Group, RULES_MAX, Rejection, Rule, Rules, Scope};
-use quorate_core::request::{DeleteRangeRequest, KeyRange};
+use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
 use quorate_core::rng::Rng;
 use quorate_core::rows::MemRows;
 use quorate_core::store::usage::Sizes;
 use quorate_core::store::{Store, View};
 use quorate_core::{Blob, NodeId, Revision, Term};
-
-use crate::support::put_request;
 
 fn name(rng: &mut Rng, length_max: u64) -> Vec<u8> {
     (0..1 + rng.below(length_max)).map(|_| b"/ab\0\xff"[rng.below(5) as usize]).collect()
@@ -80,7 +78,7 @@ fn a_lookup_equals_a_scan_once_its_keys_are_compacted() {
                         })
                     }
                     1..40 => Command::DeleteRange(DeleteRangeRequest { range: KeyRange::Key(key), prev_kv: false }),
-                    _ => Command::Put(put_request(key, vec![0; 1 << rng.below(10)])),
+                    _ => Command::Put(PutRequest::new(key, vec![0; 1 << rng.below(10)])),
                 };
                 apply(&mut store, &mut rows, command);
             }

@@ -58,8 +58,7 @@ fn keys(from: u32, to: u32) -> KeyRange {
 }
 
 fn put(number: u32, value: u8) -> PutRequest {
-    let value = vec![value; usize::from(value)].into();
-    PutRequest { key: key(number), value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false }
+    PutRequest::new(key(number), vec![value; usize::from(value)])
 }
 
 fn delete(from: u32, to: u32) -> Command {

@@ -18,8 +18,6 @@ use quorate_core::store::io::Batch;
 use quorate_core::store::{Backup, Change, History, Import, ImportError, LeaseChange, Store, batches};
 use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, bump, quota, v2};
 
-use crate::support::put_request;
-
 const ID: u64 = 77;
 const SIZE: Size = Size { bytes: 1 << 20, index_bytes: 0 };
 
@@ -37,7 +35,7 @@ impl Member {
 
     fn with_keys(keys: &[&'static str]) -> Self {
         let mut member = Self::new();
-        keys.iter().for_each(|key| drop(member.apply(Command::Put(put_request(*key, "old")))));
+        keys.iter().for_each(|key| drop(member.apply(Command::Put(PutRequest::new(*key, "old")))));
         member
     }
 
@@ -175,9 +173,9 @@ fn a_backup_replaces_keys_leases_quotas_and_v2_data() {
     let mut source = Member::with_keys(&["a", "b", "gone", "a"]);
     source.apply(delete(KeyRange::Key("gone".into())));
     source.apply(grant(5, 50));
-    source.apply(Command::Put(PutRequest { lease: Some(LeaseId(5)), ..put_request("leased", "x") }));
+    source.apply(Command::Put(PutRequest { lease: Some(LeaseId(5)), ..PutRequest::new("leased", "x") }));
     // The row key of this value fits in the first bank, but not in a later one.
-    source.apply(Command::Put(put_request(vec![b'x'; 65_518], "long")));
+    source.apply(Command::Put(PutRequest::new(vec![b'x'; 65_518], "long")));
     let scope = quota::Scope { prefix: b"p".to_vec(), each: false };
     source.apply(quota::Command::Set(quota::Rule { scope, limit_bytes: 9 }));
     source.apply(v2_role("saved"));
@@ -225,7 +223,7 @@ fn a_restored_store_is_written_compacted_and_restored_again() {
     member.store.limit_deletes(0);
     for (id, revision) in [(1, 4), (2, 8), (3, 12)] {
         assert_eq!(member.restore(id, &[keys([kv("a"), kv("b"), kv("c")])]), done(revision, true));
-        member.apply(Command::Put(put_request("a", "newer")));
+        member.apply(Command::Put(PutRequest::new("a", "newer")));
         member.apply(delete(KeyRange::From("b".into())));
         let view = member.store.view();
         let (events, _) = view.history(&member.rows, Revision(revision), view.revision(), u64::MAX, false).unwrap();
@@ -236,7 +234,7 @@ fn a_restored_store_is_written_compacted_and_restored_again() {
         member.store.limit_deletes(0);
         assert_eq!(member.store.view().hash_kv(&member.rows, None), hash);
     }
-    member.apply(Command::Put(put_request("a", "newest")));
+    member.apply(Command::Put(PutRequest::new("a", "newest")));
     member.apply(Command::Compact { revision: Revision(15) });
     assert_eq!(member.settle(), 2, "one record and one value are left");
 }
@@ -255,7 +253,7 @@ fn repeated_and_reordered_commands_restore_once() {
         assert_eq!(member.step(stage(ID, sequence as u64, &chunks[sequence])), Status::Staging { next });
     }
     assert_eq!(member.step(commit(ID, 3)), done(4, true));
-    member.apply(Command::Put(put_request("later", "v")));
+    member.apply(Command::Put(PutRequest::new("later", "v")));
     let end = restore::Command::End { id: ID, reason: Failure::Aborted };
     for command in [restore::Command::Begin { id: ID, size: SIZE }, stage(ID, 0, &chunks[0]), commit(ID, 3), end] {
         assert_eq!(member.step(command), done(4, true));
@@ -350,14 +348,15 @@ fn only_an_unused_store_awaits_a_restore_and_it_takes_no_data() {
     member.step(restore::Command::Await);
     member.restart();
     let role = Command::Auth(AuthCommand::RoleAdd("r".into()));
-    for operation in [Command::Put(put_request("k", "v")).into(), grant(1, 9).into(), role.into(), v2_role("r").into()]
+    for operation in
+        [Command::Put(PutRequest::new("k", "v")).into(), grant(1, 9).into(), role.into(), v2_role("r").into()]
     {
         let operation: Operation = operation;
         assert_eq!(member.result(operation), Err(Error::AwaitsRestore));
     }
     assert_eq!(member.restore(ID, &[]), done(3, true));
     member.step(restore::Command::Await);
-    assert!(member.result(Command::Put(put_request("k", "v"))).is_ok());
+    assert!(member.result(Command::Put(PutRequest::new("k", "v"))).is_ok());
 }
 
 #[test]
@@ -377,7 +376,7 @@ fn a_pause_refuses_changes_survives_a_restart_and_ends_with_its_restore() {
     let mut member = Member::with_keys(&["k"]);
     member.apply(Command::RaiseFeatureLevel(restore::PAUSE_LEVEL));
     assert_eq!(member.restore(1, &[]), Status::Failed(Failure::NotPaused));
-    let put = || Command::Put(put_request("k", "new"));
+    let put = || Command::Put(PutRequest::new("k", "new"));
     for (id, end) in [(2, restore::Command::End { id: 2, reason: Failure::Aborted }), (3, commit(3, 0))] {
         member.stage(id, &[]);
         assert_eq!(member.step(restore::Command::Pause { id }), Status::Paused);
@@ -415,7 +414,7 @@ fn a_bump_acts_once_keeps_the_keys_and_compacts_their_history() {
     assert!(view.v2().is_unused());
     assert_eq!(member.settle(), 4, "each key has one record and one value");
 
-    member.apply(Command::Put(put_request("a", "new")));
+    member.apply(Command::Put(PutRequest::new("a", "new")));
     member.apply(Command::Compact { revision: Revision(901) });
     let mut other = Member::new();
     batches(&member.log).for_each(|entries| drop(other.execute(entries)));

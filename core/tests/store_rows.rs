@@ -40,14 +40,7 @@ impl Member {
     }
 
     fn put_with_lease(&mut self, key: &[u8], value: &str, lease: Option<LeaseId>) {
-        let put = PutRequest {
-            key: Blob::copy(key),
-            value: Blob::copy(value.as_bytes()),
-            lease,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = PutRequest { lease, ..PutRequest::new(Blob::copy(key), Blob::copy(value.as_bytes())) };
         self.apply(Command::Put(put));
     }
 
@@ -90,17 +83,7 @@ impl Rows for Counted<'_> {
 
 #[test]
 fn only_a_value_that_fills_its_entry_keeps_the_entry_in_memory() {
-    let put = |bytes| {
-        let (key, value) = ("k".into(), vec![7; bytes].into());
-        vec![RequestOp::Put(PutRequest {
-            key,
-            value,
-            lease: None,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        })]
-    };
+    let put = |bytes| vec![RequestOp::Put(PutRequest::new("k", vec![7; bytes]))];
     for (stored, unused, is_shared) in [(1, 100_000, false), (10_000, 100_000, false), (10_000, 1, true)] {
         let command = Command::Txn(TxnRequest { compare: Vec::new(), success: put(stored), failure: put(unused) });
         let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: 1 });
@@ -286,14 +269,7 @@ fn used_member() -> Member {
     }
     let range = KeyRange::Key("k\0".into());
     member.apply(Command::DeleteRange(DeleteRangeRequest { range, prev_kv: false }));
-    let put = PutRequest {
-        key: "leased".into(),
-        value: "v".into(),
-        lease: Some(LeaseId(7)),
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
+    let put = PutRequest { lease: Some(LeaseId(7)), ..PutRequest::new("leased", "v") };
     member.apply(Command::Put(put));
     member.apply(Command::Members(MemberChange::Bootstrap(vec![published()])));
     let other = quorate_core::request::Member { id: NodeId(2), ..published() };
@@ -438,14 +414,7 @@ fn an_old_build_stops_where_the_feature_level_is_raised_and_a_newer_one_goes_on_
 fn a_put_reads_no_rows_and_writes_two() {
     let mut member = used_member();
     let index = member.store.applied().0.next();
-    let put = PutRequest {
-        key: "leased".into(),
-        value: "w".into(),
-        lease: None,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
+    let put = PutRequest::new("leased", "w");
     let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
     let payload = Payload::Command(codec::encode(&Proposal::new(origin, Command::Put(put), Author::Nobody)));
     let rows = Counted::new(&member.rows);
@@ -489,7 +458,7 @@ fn a_list_panics_instead_of_returning_another_keys_value_if_a_row_is_missing() {
 fn a_txn_reads_an_old_revision_that_its_own_batch_wrote() {
     let (key, value) = (Blob::from("k"), Blob::from("v"));
     let range = KeyRange::Key(key.clone());
-    let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+    let put = PutRequest::new(key, value);
     let read = RangeRequest { revision: Some(Revision(3)), ..RangeRequest::new(range.clone()) };
     let commands = [
         Command::Put(put.clone()),

@@ -19,14 +19,7 @@
 //! use quorate_jepsen::history::{History, Op, Response};
 //! use quorate_jepsen::witness::{self, Rule};
 //!
-//! let put = PutRequest {
-//!     key: Blob::from("motto"),
-//!     value: Blob::from("calm"),
-//!     lease: None,
-//!     prev_kv: false,
-//!     ignore_value: false,
-//!     ignore_lease: false,
-//! };
+//! let put = PutRequest::new("motto", "calm");
 //! let mut history = History::new();
 //! let write = history.invoke(1, 1_000, Op::Put(put));
 //! history.complete(write, 2_000, Response::Put(PutResult { revision: Revision(2), prev_kv: None }));

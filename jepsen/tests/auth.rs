@@ -62,12 +62,9 @@ fn any_range() -> impl Strategy<Value = KeyRange> {
 fn any_put() -> impl Strategy<Value = PutRequest> {
     let lease = proptest::option::weighted(0.3, (1_i64..4).prop_map(LeaseId));
     (any_key(), lease, any::<bool>()).prop_map(|(key, lease, prev_kv)| PutRequest {
-        key,
-        value: "v".into(),
         lease,
         prev_kv,
-        ignore_value: false,
-        ignore_lease: false,
+        ..PutRequest::new(key, "v")
     })
 }
 

@@ -121,8 +121,7 @@ proptest! {
 }
 
 fn put(key: &'static str, lease: Option<i64>) -> Op {
-    let (key, value, lease) = (Blob::from(key), Blob::from("v"), lease.map(LeaseId));
-    Op::Put(PutRequest { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false })
+    Op::Put(PutRequest { lease: lease.map(LeaseId), ..PutRequest::new(key, "v") })
 }
 
 /// One client, with a checkpoint after every operation.

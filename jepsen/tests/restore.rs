@@ -50,7 +50,7 @@ fn restored_key() -> KeyValue {
 
 fn put(key: &str, lease: Option<LeaseId>, revision: Revision) -> (Op, Response) {
     let KeyValue { key, value, .. } = kv(key, revision);
-    let request = PutRequest { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false };
+    let request = PutRequest { lease, ..PutRequest::new(key, value) };
     (Op::Put(request), Response::Put(PutResult { revision, prev_kv: None }))
 }
 

@@ -233,14 +233,7 @@ impl Script {
 
 fn put(key: &'static str, lease: Option<i64>) -> PutRequest {
     let lease = lease.map(LeaseId);
-    PutRequest {
-        key: Blob::from(key),
-        value: Blob::from("v"),
-        lease,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    }
+    PutRequest { lease, ..PutRequest::new(key, "v") }
 }
 
 #[test]

@@ -40,14 +40,7 @@ fn config() -> Config {
 
 /// A txn that would put a value of 1 MiB if a key existed that does not.
 fn in_vain(index: LogIndex) -> Entry {
-    let put = PutRequest {
-        key: "k".into(),
-        value: vec![0; 1 << 20].into(),
-        lease: None,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
+    let put = PutRequest::new("k", vec![0; 1 << 20]);
     let target = CompareTarget::Version(0);
     let exists = Compare { range: KeyRange::Key("none".into()), result: CompareResult::Greater, target };
     let txn = TxnRequest { compare: vec![exists], success: vec![RequestOp::Put(put)], failure: Vec::new() };
@@ -132,14 +125,8 @@ fn nothing_is_left_of_an_abandoned_snapshot() {
 
 /// Puts `bytes` bytes that differ from entry to entry.
 fn put(index: LogIndex, bytes: usize) -> Entry {
-    let put = PutRequest {
-        key: format!("k{}", index.0 % 10).into_bytes().into(),
-        value: vec![u8::try_from(index.0 % 251).unwrap(); bytes].into(),
-        lease: None,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
+    let key = format!("k{}", index.0 % 10).into_bytes();
+    let put = PutRequest::new(key, vec![u8::try_from(index.0 % 251).unwrap(); bytes]);
     let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 };
     let proposal = Proposal::new(origin.into(), Command::Put(put), Author::Nobody);
     Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) }

@@ -57,14 +57,7 @@ impl Clerk {
 
 /// Builds a transaction that puts the key only if it does not exist.
 fn take(key: &str, buyer: &str) -> TxnRequest {
-    let put = PutRequest {
-        key: key.to_owned().into_bytes().into(),
-        value: buyer.to_owned().into_bytes().into(),
-        lease: None,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
+    let put = PutRequest::new(key.to_owned().into_bytes(), buyer.to_owned().into_bytes());
     let range = KeyRange::Key(key.to_owned().into_bytes().into());
     let free = Compare { range, result: CompareResult::Equal, target: CompareTarget::Create(Revision(0)) };
     TxnRequest { compare: vec![free], success: vec![RequestOp::Put(put)], failure: Vec::new() }

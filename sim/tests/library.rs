@@ -174,14 +174,7 @@ fn a_lease_lives_as_long_as_it_is_kept_alive() {
         sleep(Duration::from_secs(3)).await;
         let client = cluster.client();
         let lease = client.grant(Ttl(3)).await.expect("nothing fails");
-        let put = PutRequest {
-            key: "alive".into(),
-            value: "yes".into(),
-            lease: Some(lease),
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = PutRequest { lease: Some(lease), ..PutRequest::new("alive", "yes") };
         client.call(Op::Put(put)).await.expect("nothing fails");
         let mut watch = client.watch(KeyRange::Key("alive".into()), None).await.expect("the cluster is there");
         cluster.strike(Fault::kill(cluster.leader().expect("somebody leads"), Duration::from_secs(1)));

@@ -178,14 +178,7 @@ mod tests {
     }
 
     fn put(key: &'static str) -> PutRequest {
-        PutRequest {
-            key: key.into(),
-            value: "v".into(),
-            lease: Some(LeaseId(7)),
-            prev_kv: true,
-            ignore_value: false,
-            ignore_lease: false,
-        }
+        PutRequest { lease: Some(LeaseId(7)), prev_kv: true, ..PutRequest::new(key, "v") }
     }
 
     fn proposal(command: Command) -> Proposal {

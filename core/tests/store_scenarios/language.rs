@@ -112,8 +112,7 @@ pub(crate) fn range(text: &str) -> KeyRange {
 fn put(text: &str) -> PutRequest {
     let mut words = text.split_whitespace();
     let key = blob(words.next().unwrap());
-    let mut put =
-        PutRequest { key, value: Blob::EMPTY, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+    let mut put = PutRequest::new(key, Blob::EMPTY);
     for word in words {
         match word.split_once('=') {
             None if word == "prev" => put.prev_kv = true,

@@ -4,7 +4,7 @@ use quorate_core::command::Command;
 use quorate_core::entry::RecoveryState;
 use quorate_core::replica::Config;
 use quorate_core::replica::io::{Input, Output, Request};
-use quorate_core::request::{KeyRange, RangeRequest};
+use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::{Blob, Incarnation, Instant, NodeId, RequestId};
 
 use crate::components::in_memory::Member;
@@ -12,7 +12,7 @@ pub(crate) use crate::components::in_memory::fixtures::*;
 pub(crate) use crate::components::in_memory::replica::*;
 
 pub(crate) fn put(key: impl Into<Blob>, value: impl Into<Blob>) -> Request {
-    command(Command::Put(put_request(key, value)))
+    command(Command::Put(PutRequest::new(key, value)))
 }
 
 impl Cluster {

@@ -22,10 +22,7 @@ use quorate_etcd::peer::{Kind, Message, Version, frames, proposal};
 /// Returns a command of each kind that a member can propose to etcd.
 fn commands() -> Vec<Command> {
     let (lease, all) = (LeaseId(7), || KeyRange::From("a".into()));
-    let put = |key: &'static str, lease| {
-        let (key, value) = (key.into(), "v".into());
-        PutRequest { key, value, lease, prev_kv: true, ignore_value: false, ignore_lease: false }
-    };
+    let put = |key: &'static str, lease| PutRequest { lease, prev_kv: true, ..PutRequest::new(key, "v") };
     let compare = vec![Compare { range: all(), result: CompareResult::Unknown, target: CompareTarget::Unknown }];
     let (range, empty) = (RequestOp::Range(RangeRequest::new(all())), RequestOp::Txn(TxnRequest::default()));
     let success = vec![range, empty, RequestOp::Put(put("c", None))];

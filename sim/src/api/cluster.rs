@@ -299,14 +299,7 @@ impl Client {
     /// # Errors
     /// See [`Failure`].
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), Failure> {
-        let put = PutRequest {
-            key: Blob(key.into()),
-            value: Blob(value.into()),
-            lease: None,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = PutRequest::new(Blob(key.into()), Blob(value.into()));
         self.call(Op::Put(put)).await.map(|_| ())
     }
 

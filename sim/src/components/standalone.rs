@@ -246,6 +246,5 @@ pub(super) fn http(method: &str, target: &str, body: impl Into<Bytes>) -> v2::Re
 }
 
 pub(super) fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> PutRequest {
-    let (key, value) = (Blob::copy(key.as_ref()), Blob::copy(value.as_ref()));
-    PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false }
+    PutRequest::new(Blob::copy(key.as_ref()), Blob::copy(value.as_ref()))
 }

@@ -244,6 +244,5 @@ fn watcher_drill_step(
 
 /// A put of [`KEY`].
 fn put(value: String) -> PutRequest {
-    let value = value.into_bytes().into();
-    PutRequest { key: KEY.into(), value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false }
+    PutRequest::new(KEY, value.into_bytes())
 }

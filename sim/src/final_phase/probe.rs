@@ -59,14 +59,7 @@ impl Probe {
     /// Sends `target` a write if `step` is even, and a read of all keys otherwise.
     pub(crate) fn send_step(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, target: usize, step: usize) {
         let op = if step.is_multiple_of(2) {
-            Op::Put(PutRequest {
-                key: "k000".into(),
-                value: format!("probe {step}").into_bytes().into(),
-                lease: None,
-                prev_kv: true,
-                ignore_value: false,
-                ignore_lease: false,
-            })
+            Op::Put(PutRequest { prev_kv: true, ..PutRequest::new("k000", format!("probe {step}").into_bytes()) })
         } else {
             read_all()
         };

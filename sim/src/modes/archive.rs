@@ -168,7 +168,7 @@ impl Ending<'_> {
     fn put(&mut self) {
         let key = Blob::copy(&[b'~', one_of(&mut self.rng, b"abcdefgh")]);
         let value = Blob::copy(&self.rng.next_u64().to_le_bytes());
-        let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+        let put = PutRequest::new(key, value);
         let Some(leader) = self.world.env.leader() else { return };
         self.world.env.with_process(self.now, leader, |process| {
             process.submit(Request::Command(Command::Put(put).into()));

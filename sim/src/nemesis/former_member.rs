@@ -19,7 +19,7 @@ use quorate_core::format::codec;
 use quorate_core::operation::Proposal;
 use quorate_core::request::PutRequest;
 use quorate_core::rng::Rng;
-use quorate_core::{Blob, BootId, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
+use quorate_core::{BootId, Generation, Incarnation, Instant, LogIndex, NodeId, Term};
 use quorate_member::{boot, wal};
 
 use super::late_frames::LateFrames;
@@ -176,8 +176,7 @@ fn former_log(rng: &mut Rng, member: NodeId, voters: &[NodeId]) -> Recovered {
     let incarnation = config.voters[&member];
     let mut term = Term(1 + rng.below(3));
     let put = |index: u64| {
-        let (key, value) = (Blob::from(format!("k{:03}", index % 20).into_bytes()), Blob::from("former"));
-        let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+        let put = PutRequest::new(format!("k{:03}", index % 20).into_bytes(), "former");
         let origin = Origin { member, boot_id: BootId(incarnation.0), sequence: index };
         Payload::Command(codec::encode(&Proposal::new(origin.into(), Command::Put(put), Author::Nobody)))
     };

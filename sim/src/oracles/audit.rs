@@ -415,12 +415,12 @@ mod tests {
     use quorate_core::entry::{Entry, Payload};
     use quorate_core::format::codec;
     use quorate_core::operation::Proposal;
+    use quorate_core::request::PutRequest;
     use quorate_core::{BootId, NodeId, Term};
     use quorate_jepsen::auth::Monitor;
     use quorate_jepsen::history::OpId;
 
     use super::*;
-    use crate::oracles::fixtures::put_request;
 
     const TOKEN: &str = "s.4";
 
@@ -452,7 +452,7 @@ mod tests {
 
     /// Root's put arrives at member 0, whose state is the one after `applied`.
     fn arrives(audit: &mut Audit, call: u64, applied: u64, time: Instant) {
-        let put = put_request("a", "1");
+        let put = PutRequest::new("a", "1");
         audit.observe_request(0, 0, call, &ClientRequest::Op(OpId(0), Op::Put(put)), Some(&Token::from(TOKEN)));
         audit.observe_arrival(
             0,

@@ -121,10 +121,10 @@ fn brief(object: Option<&&KeyValue>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::request::DeleteRangeRequest;
+    use quorate_core::request::{DeleteRangeRequest, PutRequest};
 
     use super::*;
-    use crate::oracles::fixtures::{event, put_request};
+    use crate::oracles::fixtures::event;
 
     fn prefix() -> KeyRange {
         KeyRange::Bounded { start: "o/".into(), end: "o0".into() }
@@ -134,7 +134,7 @@ mod tests {
     fn store() -> Kv {
         let mut kv = Kv::default();
         for (key, value) in [("o/a", "1"), ("o/b", "1"), ("x", "1"), ("o/a", "2")] {
-            kv.put(&put_request(key, value));
+            kv.put(&PutRequest::new(key, value));
         }
         kv.delete_range(&DeleteRangeRequest { range: KeyRange::Key("o/b".into()), prev_kv: false });
         kv

@@ -8,8 +8,6 @@ use quorate_core::{Incarnation, LogIndex, NodeId, Revision, Term};
 use quorate_jepsen::model::{Change, Kv};
 use quorate_member::wire::response::key_value;
 
-pub(super) use crate::components::in_memory::fixtures::put_request;
-
 /// Returns the first event of revision `at`.
 pub(super) fn event(kv: &Kv, at: i64) -> mvccpb::Event {
     let (kv, r#type) = match &kv.changes(Revision(at))[0] {

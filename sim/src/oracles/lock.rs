@@ -360,8 +360,7 @@ mod tests {
     const TWO: LeaseId = LeaseId(5_002);
 
     fn write(kv: &mut Kv, key: Blob, value: &str) -> Revision {
-        let (value, lease) = (Blob::copy(value.as_bytes()), None);
-        kv.put(&PutRequest { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false }).revision
+        kv.put(&PutRequest::new(key, Blob::copy(value.as_bytes()))).revision
     }
 
     fn delete(kv: &mut Kv, lease: LeaseId) {

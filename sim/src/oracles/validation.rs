@@ -131,8 +131,7 @@ mod tests {
     use super::*;
 
     fn put(key: &'static str) -> RequestOp {
-        let (key, value) = (key.into(), "value".into());
-        RequestOp::Put(PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false })
+        RequestOp::Put(PutRequest::new(key, "value"))
     }
 
     fn delete(start: &'static str, end: &'static str) -> RequestOp {

@@ -122,17 +122,17 @@ fn brief(notification: &Notification) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::request::KeyRange;
+    use quorate_core::request::{KeyRange, PutRequest};
     use quorate_jepsen::model::Kv;
 
     use super::*;
-    use crate::oracles::fixtures::{event, put_request};
+    use crate::oracles::fixtures::event;
     use crate::plan::workload::watcher::WatchOptions;
 
     fn store() -> Kv {
         let mut kv = Kv::default();
         for value in ["1", "2", "3"] {
-            kv.put(&put_request("a", value));
+            kv.put(&PutRequest::new("a", value));
         }
         kv
     }

@@ -149,14 +149,8 @@ impl Generator {
 
     fn put(&mut self, known: Known) -> PutRequest {
         let lease = if self.rng.chance(1, 4) { known.lease } else { None };
-        let mut put = PutRequest {
-            key: self.key(),
-            value: self.value(),
-            lease,
-            prev_kv: self.rng.chance(1, 3),
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let mut put = PutRequest { lease, ..PutRequest::new(self.key(), self.value()) };
+        put.prev_kv = self.rng.chance(1, 3);
         match self.rng.below(20) {
             0 => (put.ignore_value, put.value) = (true, Blob::EMPTY),
             1 => (put.ignore_lease, put.lease) = (true, None),

@@ -132,7 +132,7 @@ fn prefix_of(prefix: &str) -> KeyRange {
 }
 
 fn put(key: &str, value: String, lease: Option<LeaseId>) -> PutRequest {
-    PutRequest { key: blob(key), value: blob(&value), lease, prev_kv: false, ignore_value: false, ignore_lease: false }
+    PutRequest { lease, ..PutRequest::new(blob(key), blob(&value)) }
 }
 
 fn delete(key: &str) -> DeleteRangeRequest {

@@ -29,14 +29,7 @@ impl Script {
     }
 
     fn put(&mut self, value: &str, revision: i64) {
-        let put = PutRequest {
-            key: "a".into(),
-            value: Blob::copy(value.as_bytes()),
-            lease: None,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = PutRequest::new("a", Blob::copy(value.as_bytes()));
         self.call(&Op::Put(put), pb::PutResponse { header: header(revision), prev_kv: None });
     }
 

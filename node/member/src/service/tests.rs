@@ -53,8 +53,7 @@ impl TestMember {
         let rows = MemRows::default();
         let mut member = Self { settings, status, store: Store::load(OWN, &rows).unwrap(), rows };
         for n in 0..30 {
-            let (key, value) = (Blob::copy(format!("k{n:02}").as_bytes()), "v".into());
-            let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+            let put = PutRequest::new(Blob::copy(format!("k{n:02}").as_bytes()), "v");
             member.apply(Command::Put(put));
         }
         member

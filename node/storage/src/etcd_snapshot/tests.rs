@@ -26,8 +26,7 @@ fn source() -> (Store, MemRows, Vec<u8>) {
     let mut rows = MemRows::default();
     let mut store = Store::load(NodeId(1), &rows).unwrap();
     for index in (1..=INDEX).map(LogIndex) {
-        let (key, value) = (index.to_string().into_bytes().into(), vec![7; 100_000].into());
-        let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+        let put = PutRequest::new(index.to_string().into_bytes(), vec![7; 100_000]);
         let proposal = Proposal::new(Provenance::Converted(index), Command::Put(put), Author::Nobody);
         let entry = Entry { term: Term(2), index, payload: Payload::Command(codec::encode(&proposal)) };
         let batch = store.execute(&[entry], &rows);

@@ -90,14 +90,7 @@ impl Job {
         // A script grants the IDs that members chose in the recorded run, and a member could choose one of them again.
         let own_id = LeaseId(((1 << 62) | (self.began.0 << 4) | client as u64).cast_signed());
         RequestKind::Task(Task::Op(match self.work {
-            Work::Put => Op::Put(PutRequest {
-                key: KEY.into(),
-                value: format!("{:015} by {client}", self.began.0).into_bytes().into(),
-                lease: None,
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
-            }),
+            Work::Put => Op::Put(PutRequest::new(KEY, format!("{:015} by {client}", self.began.0).into_bytes())),
             Work::Get => Op::Range(RangeRequest::new(KeyRange::Key(KEY.into()))),
             Work::Grant => Op::LeaseGrant { id: is_scripted.then_some(own_id), ttl: TTL },
             Work::Renew(id) => return RequestKind::KeepAlive(id),

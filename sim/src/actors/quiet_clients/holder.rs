@@ -92,12 +92,8 @@ impl Holder {
                 Op::LeaseGrant { id: env.setup.script.as_ref().map(|_| own_id), ttl: TTL }
             }
             Stage::Holding(Held { id, is_attached: false, .. }) => Op::Put(PutRequest {
-                key: KEY.into(),
-                value: format!("call {}", self.calls).into_bytes().into(),
                 lease: Some(id),
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
+                ..PutRequest::new(KEY, format!("call {}", self.calls).into_bytes())
             }),
             Stage::Holding(Held { id, .. }) => return self.send(env, oracles, now, |_| ClientRequest::KeepAlive(id)),
             Stage::Expiring(id) if oracles.leases.has_ended_before(id, now) => return self.stage = Stage::Done,

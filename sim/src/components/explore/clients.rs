@@ -6,11 +6,11 @@ use quorate_core::command::{Command, Outcome as Reply};
 use quorate_core::operation::OperationResult;
 use quorate_core::raft::Status;
 use quorate_core::replica::io::{Request, Response};
-use quorate_core::request::{KeyRange, RangeRequest};
+use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
 use quorate_core::{Blob, NodeId, RequestId, Revision, Term};
 
 use crate::components::Outcome;
-use crate::components::in_memory::fixtures::{command, put_request};
+use crate::components::in_memory::fixtures::command;
 use crate::components::in_memory::replica::Process;
 
 #[derive(Clone, Default)]
@@ -27,7 +27,7 @@ pub(super) struct Clients {
 
 /// Returns the put that is sent as request `id`.
 pub(super) fn put(id: RequestId) -> Request {
-    command(Command::Put(put_request(key(id), "")))
+    command(Command::Put(PutRequest::new(key(id), "")))
 }
 
 fn key(id: RequestId) -> Blob {

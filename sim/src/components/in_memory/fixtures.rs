@@ -7,8 +7,8 @@ use quorate_core::command::Command;
 use quorate_core::entry::{Configuration, Identity, Recovered, RecoveryState};
 use quorate_core::replica::Config;
 use quorate_core::replica::io::Request;
-use quorate_core::request::{Member, PutRequest};
-use quorate_core::{Blob, BootId, ClusterId, Generation, Incarnation, NodeId, raft};
+use quorate_core::request::Member;
+use quorate_core::{BootId, ClusterId, Generation, Incarnation, NodeId, raft};
 
 pub(crate) const MILLI: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -35,11 +35,6 @@ pub(crate) fn recovered(
 pub(crate) fn record(id: u64) -> Member {
     let (name, peer_urls) = (format!("m{id}"), vec![format!("http://m{id}:2380")]);
     Member { id: NodeId(id), name, peer_urls, client_urls: Vec::new(), is_learner: false }
-}
-
-pub(crate) fn put_request(key: impl Into<Blob>, value: impl Into<Blob>) -> PutRequest {
-    let (key, value) = (key.into(), value.into());
-    PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false }
 }
 
 pub(crate) fn command(command: Command) -> Request {

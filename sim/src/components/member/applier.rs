@@ -36,8 +36,7 @@ struct Subject {
 }
 
 fn put(key: &[u8], bytes: usize) -> Command {
-    let (key, value) = (Blob::copy(key), vec![0; bytes].into());
-    Command::Put(PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false })
+    Command::Put(PutRequest::new(Blob::copy(key), vec![0; bytes]))
 }
 
 fn snapshot(number: u64) -> SnapshotId {

@@ -13,7 +13,7 @@ use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, NodeId};
 
 use super::steps::{ONE, THREE, TWO, config, put};
-use crate::components::in_memory::fixtures::{MILLI, SECOND, command, put_request, record, recovered};
+use crate::components::in_memory::fixtures::{MILLI, SECOND, command, record, recovered};
 use crate::components::in_memory::replica::{Cluster, body};
 use crate::components::{Outcome, below};
 
@@ -35,13 +35,14 @@ pub(super) fn small_writes(rng: &mut Rng) -> Outcome {
         cluster.answer(id).map(|answer| answer.clone().map(drop))
     };
     let (accepted, refused) = (Some(Ok(())), Some(Err(Error::NoSpace)));
-    let copy = PutRequest { ignore_value: true, ..put_request("k", "") };
-    for large in [Command::Put(put_request("k", vec![0; 5_000])), Command::Put(copy.clone()), guarded(copy)] {
+    let copy = PutRequest { ignore_value: true, ..PutRequest::new("k", "") };
+    for large in [Command::Put(PutRequest::new("k", vec![0; 5_000])), Command::Put(copy.clone()), guarded(copy)] {
         same!("the answer to a write that may be large", &perform(large), &refused);
     }
-    let answers = Vec::from_iter((0..50).map(|_| perform(Command::Put(put_request("k", vec![0; below(rng, 200)])))));
+    let answers =
+        Vec::from_iter((0..50).map(|_| perform(Command::Put(PutRequest::new("k", vec![0; below(rng, 200)])))));
     same!("the first and the last answer to small puts", (&answers[0], &answers[49]), (&accepted, &refused));
-    same!("the record of a compaction", perform(guarded(put_request("compact_rev_key", "123456789"))), accepted);
+    same!("the record of a compaction", perform(guarded(PutRequest::new("compact_rev_key", "123456789"))), accepted);
     Ok(())
 }
 

@@ -5,12 +5,12 @@ use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Input;
 use quorate_core::replica::space::{IndexUsage, Measurement};
-use quorate_core::request::{RequestOp, TxnRequest};
+use quorate_core::request::{PutRequest, RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_member::memory::Limits;
 
 use super::steps::{ONE, SHORT_LOG, THREE, TWO};
-use crate::components::in_memory::fixtures::{MILLI, SECOND, command, put_request};
+use crate::components::in_memory::fixtures::{MILLI, SECOND, command};
 use crate::components::in_memory::replica::{Cluster, RESTORES};
 use crate::components::{Outcome, below, succeeds};
 use crate::plan::draw::one_of;
@@ -55,7 +55,7 @@ impl Site {
 }
 
 fn rewrite() -> Command {
-    let success = (1..=12).map(|key| RequestOp::Put(put_request(vec![key], "v"))).collect();
+    let success = (1..=12).map(|key| RequestOp::Put(PutRequest::new(vec![key], "v"))).collect();
     Command::Txn(TxnRequest { compare: Vec::new(), success, failure: Vec::new() })
 }
 

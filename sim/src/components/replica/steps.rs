@@ -10,11 +10,12 @@ use quorate_core::format::codec;
 use quorate_core::operation::{Operation, Proposal, Provenance};
 use quorate_core::replica::io::{Input, Output, Request, Response};
 use quorate_core::replica::{Config, PeerMessage};
+use quorate_core::request::PutRequest;
 use quorate_core::rng::Rng;
 use quorate_core::{Blob, BootId, NodeId, RequestId, v2};
 
 use crate::components::Outcome;
-use crate::components::in_memory::fixtures::{self, SECOND, command, put_request, record};
+use crate::components::in_memory::fixtures::{self, SECOND, command, record};
 use crate::components::in_memory::replica::{Cluster, RESTORES};
 
 /// The first leader.
@@ -34,7 +35,7 @@ pub(crate) fn config(election_timeout: Duration, rng: &mut Rng) -> Config {
 }
 
 pub(crate) fn put(bytes: usize) -> Command {
-    Command::Put(put_request("k", vec![0; bytes]))
+    Command::Put(PutRequest::new("k", vec![0; bytes]))
 }
 
 pub(super) fn v2_command() -> Operation {

@@ -8,7 +8,7 @@ use quorate_core::error::Error;
 use quorate_core::operation::OperationResult;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::{Alarm, AlarmKind, PutRequest};
-use quorate_core::{Blob, NodeId, RequestId};
+use quorate_core::{NodeId, RequestId};
 use quorate_jepsen::history::{self, History, Op, OpId};
 
 use crate::devices::time::Nanos;
@@ -60,8 +60,7 @@ impl Scene<'_> {
     pub(super) fn call_put(&mut self, to: NodeId, key: &'static str) -> u64 {
         self.operator.puts.sent += 1;
         let (now, number) = (self.now(), self.operator.puts.sent);
-        let (key, value) = (Blob::from(key), Blob::from(format!("operator.{number}").into_bytes()));
-        let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+        let put = PutRequest::new(key, format!("operator.{number}").into_bytes());
         let op = self.oracles.history.recorded.invoke(FIRST_CLIENT + number, now, Op::Put(put.clone()));
         if let Some(request) = self.write(to, Command::Put(put))
             && let Some(following) = self.env.machines[place(to)].process.as_mut().and_then(|it| it.following.as_mut())

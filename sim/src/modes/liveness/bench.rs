@@ -151,8 +151,7 @@ impl Bench {
         self.puts += 1;
         let mut value = self.puts.to_string().into_bytes();
         value.resize(value_bytes.max(value.len()), b' ');
-        let (key, value) = (key.as_bytes().to_vec().into(), value.into());
-        PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false }
+        PutRequest::new(key.as_bytes().to_vec(), value)
     }
 
     /// Lets `span` pass.

@@ -346,7 +346,6 @@ mod tests {
     use quorate_core::request::{Lease, PutRequest};
 
     use super::*;
-    use crate::oracles::fixtures::put_request;
 
     const ID: LeaseId = LeaseId(5_000);
     const CALL: CallId = CallId { client: 3, call: 7 };
@@ -436,7 +435,7 @@ mod tests {
     fn the_keys_must_be_those_at_the_revision_of_the_response() {
         let mut kv = Kv::default();
         for (key, lease) in [("a", Some(ID)), ("b", Some(ID)), ("a", None)] {
-            kv.put(&PutRequest { lease, ..put_request(key, "1") });
+            kv.put(&PutRequest { lease, ..PutRequest::new(key, "1") });
         }
         let verdict = |keys: &[&str]| {
             let mut leases = granted();

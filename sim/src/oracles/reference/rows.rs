@@ -146,15 +146,15 @@ mod tests {
     use quorate_core::entry::{Entry, Payload};
     use quorate_core::format::codec;
     use quorate_core::operation::Proposal;
+    use quorate_core::request::PutRequest;
     use quorate_core::rows::{MemRows, RowWrite};
     use quorate_core::{BootId, NodeId, Term};
 
     use super::*;
-    use crate::oracles::fixtures::put_request;
 
     /// The key "a" is put at revisions 2 and 3, and then 3 is compacted.
     fn log() -> Reference {
-        let put = |value: &'static str| Command::Put(put_request("a", value));
+        let put = |value: &'static str| Command::Put(PutRequest::new("a", value));
         let mut reference = Reference::new(None, false);
         for (index, command) in (1..).zip([put("1"), put("22"), Command::Compact { revision: Revision(3) }]) {
             let origin = Origin { member: NodeId(1), boot_id: BootId(1), sequence: index };

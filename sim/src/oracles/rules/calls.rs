@@ -23,14 +23,7 @@ use crate::oracles::reference::Reference;
 use crate::plan::wire;
 
 fn put(key: &Blob, rng: &mut Rng) -> PutRequest {
-    PutRequest {
-        key: key.clone(),
-        value: "value".into(),
-        lease: None,
-        prev_kv: rng.chance(1, 2),
-        ignore_value: false,
-        ignore_lease: false,
-    }
+    PutRequest { prev_kv: rng.chance(1, 2), ..PutRequest::new(key.clone(), "value") }
 }
 
 /// Returns a txn that has `op` in either branch, at a random depth.

@@ -557,7 +557,7 @@ fn nanos(ttl: Ttl) -> Nanos {
 }
 
 fn put(key: Blob, value: Blob, lease: Option<LeaseId>) -> PutRequest {
-    PutRequest { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false }
+    PutRequest { lease, ..PutRequest::new(key, value) }
 }
 
 fn created_at(lease: LeaseId, place: Revision) -> Compare {

@@ -141,14 +141,8 @@ impl Operator {
         let leases = burst.granted.split_off(burst.granted.len().saturating_sub(PUTS_PER_TXN));
         let puts = leases.into_iter().map(|lease| {
             burst.keys += 1;
-            RequestOp::Put(PutRequest {
-                key: Blob::from(format!("s{:03}", burst.keys).into_bytes()),
-                value: Blob::copy(b"storm"),
-                lease: Some(lease),
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
-            })
+            let key = format!("s{:03}", burst.keys).into_bytes();
+            RequestOp::Put(PutRequest { lease: Some(lease), ..PutRequest::new(key, "storm") })
         });
         Some(Task::Op(Op::Txn(TxnRequest { success: puts.collect(), ..TxnRequest::default() })))
     }

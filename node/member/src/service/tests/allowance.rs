@@ -40,15 +40,7 @@ fn every_reply_that_grows_with_the_state_is_measured_first() {
     member.reader();
     member.apply(Command::Auth(AuthCommand::Disable));
     member.apply(Command::LeaseGrant(Lease { id: LeaseId(1), ttl: Ttl(9) }));
-    let (key, value, lease) = ("leased".into(), "v".into(), Some(LeaseId(1)));
-    member.apply(Command::Put(PutRequest {
-        key,
-        value,
-        lease,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    }));
+    member.apply(Command::Put(PutRequest { lease: Some(LeaseId(1)), ..PutRequest::new("leased", "v") }));
     let read = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(all(false))) };
 
     let readable = &Response::Readable;

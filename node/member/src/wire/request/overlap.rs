@@ -163,8 +163,7 @@ mod tests {
     use super::*;
 
     fn put(key: &'static str) -> RequestOp {
-        let (key, value) = (Blob::from(key), Blob::EMPTY);
-        RequestOp::Put(PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false })
+        RequestOp::Put(PutRequest::new(key, Blob::EMPTY))
     }
 
     fn delete(start: &'static str, end: &'static str) -> RequestOp {

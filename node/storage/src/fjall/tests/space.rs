@@ -55,8 +55,7 @@ fn the_disk_space_of_a_queue_stays_bounded() {
     let mut applier = applier(folder.path(), Options { memtable_bytes: 32 << 10, ..SMALL });
     let (key, mut state) = (|number: u64| Blob::from(format!("{number:06}").into_bytes()), 1);
     for number in 0..LIVE * 8 {
-        let (key, value) = (key(number), noise(&mut state).into());
-        let put = PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
+        let put = PutRequest::new(key(number), noise(&mut state));
         assert!(apply(&mut applier, Command::Put(put)).is_none());
         if number >= LIVE && number % 50 == 0 {
             let range =
@@ -104,8 +103,7 @@ fn set_free_bytes(backend: &FjallBackend, bytes: u64) {
 }
 
 fn put_command(key: &str, value: Vec<u8>) -> Command {
-    let (key, value) = (Blob::copy(key.as_bytes()), value.into());
-    Command::Put(PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false })
+    Command::Put(PutRequest::new(Blob::copy(key.as_bytes()), value))
 }
 
 #[test]

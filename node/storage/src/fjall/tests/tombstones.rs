@@ -16,8 +16,7 @@ fn key(number: u64) -> Blob {
 }
 
 fn put_key(number: u64) -> RequestOp {
-    let (key, value) = (key(number), "value".into());
-    RequestOp::Put(PutRequest { key, value, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false })
+    RequestOp::Put(PutRequest::new(key(number), "value"))
 }
 
 fn delete(from: u64, to: u64) -> RequestOp {
