@@ -50,6 +50,8 @@ mod watch_scenarios;
 mod components {
     pub(crate) mod in_memory;
 }
+#[path = "support/entries.rs"]
+mod entries;
 #[path = "support/history.rs"]
 mod history;
 #[path = "support/links.rs"]

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Origin, Outcome};
-use quorate_core::entry::{Entry, Payload, RecoveryState};
+use quorate_core::entry::{Entry, RecoveryState};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
@@ -16,6 +16,7 @@ use quorate_core::{
     restore, v2,
 };
 
+use crate::entries::entry;
 use crate::support::{config, recovered};
 
 const OWN: Provenance = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(2), sequence: 3 });
@@ -30,8 +31,7 @@ fn create_role(name: &str) -> v2::Command {
 }
 
 fn first_entry(provenance: Provenance, operation: impl Into<Operation>) -> [Entry; 1] {
-    let payload = Payload::Command(codec::encode(&Proposal::new(provenance, operation, Author::Nobody)));
-    [Entry { term: Term(1), index: LogIndex(1), payload }]
+    [entry(LogIndex(1), provenance, operation, Author::Nobody)]
 }
 
 fn store() -> Store {

@@ -1,16 +1,16 @@
 //! Large users and roles: their limits, their permissions, and how much a batch that changes them writes.
 
+use quorate_core::NodeId;
 use quorate_core::auth::{Allows, AuthCommand, Author, Permission};
-use quorate_core::command::{Command, Origin, Outcome};
-use quorate_core::entry::{Entry, Payload};
+use quorate_core::command::{Command, Outcome};
 use quorate_core::error::Error;
-use quorate_core::format::codec;
-use quorate_core::operation::{OperationResult, Proposal, Provenance};
+use quorate_core::operation::{OperationResult, Provenance};
 use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rows::MemRows;
 use quorate_core::store::io::Batch;
 use quorate_core::store::{Need, Store, View};
-use quorate_core::{BootId, LogIndex, NodeId, Term};
+
+use crate::entries::{apply_next, entry, own};
 
 struct Member {
     store: Store,
@@ -27,9 +27,7 @@ impl Member {
         let mut index = self.store.applied().0;
         let entries = commands.into_iter().map(|command| {
             index = index.next();
-            let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
-            let proposal = Proposal::new(origin, Command::Auth(command), Author::Member);
-            Entry { term: Term(1), index: LogIndex(index.0), payload: Payload::Command(codec::encode(&proposal)) }
+            entry(index, own(index), Command::Auth(command), Author::Member)
         });
         let entries: Vec<_> = entries.collect();
         let batch = self.store.execute(&entries, &self.rows);
@@ -128,11 +126,7 @@ fn entries_from_etcd_give_the_same_state_hash_although_each_member_salted_the_pa
         ];
         let txn = quorate_core::request::TxnRequest { compare: vec![], success: vec![], failure: vec![] };
         for command in changes.map(Command::Auth).into_iter().chain([Command::Txn(txn)]) {
-            let index = member.store.applied().0.next();
-            let proposal = Proposal::new(Provenance::Converted(index), command, Author::Member);
-            let entry = Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) };
-            let batch = member.store.execute(&[entry], &member.rows);
-            member.rows.write(&batch.writes);
+            apply_next(&mut member.store, &mut member.rows, Provenance::Converted, command, Author::Member);
         }
         member.check();
         let state = member.store.view().auth().state();

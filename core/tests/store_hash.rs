@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Origin};
+use quorate_core::command::Command;
 use quorate_core::entry::{Configuration, Entry, Payload};
-use quorate_core::format::codec;
-use quorate_core::operation::{Proposal, Provenance};
 use quorate_core::request::{Member, MemberChange};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
-use quorate_core::{BootId, FeatureLevel, LogIndex, NodeId, Term};
+use quorate_core::{FeatureLevel, LogIndex, NodeId, Term};
 
+use crate::entries::{apply_next, own};
 use crate::store_scenarios::language;
 
 const BEFORE: [&str; 7] = ["grant 1 60", "grant 2 60", "put a 1", "put b 2 lease=1", "del a", "put c 3", "put c 4"];
@@ -21,11 +20,7 @@ fn hash(commands: impl IntoIterator<Item = Command>) -> u64 {
     let (mut store, mut rows) = (Store::load(NodeId(1), &rows).unwrap(), rows);
     let before = BEFORE.iter().map(|text| language::command(text));
     for command in before.chain(commands) {
-        let index = store.applied().0.next();
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
-        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
-        let batch = store.execute(&[Entry { term: Term(1), index, payload }], &rows);
-        rows.write(&batch.writes);
+        apply_next(&mut store, &mut rows, own, command, Author::Nobody);
     }
     store.hash()
 }

@@ -3,9 +3,7 @@
 use proptest::prelude::*;
 use quorate_core::auth::{Allows, AuthRevision, Author, Permission};
 use quorate_core::command::{Command, Origin};
-use quorate_core::entry::{Entry, Payload};
-use quorate_core::format::codec;
-use quorate_core::operation::{Proposal, Provenance};
+use quorate_core::operation::Provenance;
 use quorate_core::request::{AlarmKind, KeyRange, KeyValue, Lease, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
 use quorate_core::store::{
@@ -13,6 +11,7 @@ use quorate_core::store::{
 };
 use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 
+use crate::entries::{apply_next, entry, own};
 use crate::store_model::any::{Step, any_steps};
 
 struct Changes(Vec<Change>);
@@ -67,9 +66,7 @@ fn imported(history: &Changes, plan: &Import) -> Result<(Imported, Store, MemRow
 fn ran(steps: &[Step]) -> (Store, MemRows) {
     let mut rows = MemRows::default();
     let mut store = Store::load(NodeId(1), &rows).unwrap();
-    let origin =
-        |index: LogIndex| Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
-    run(&mut store, &mut rows, steps, origin);
+    run(&mut store, &mut rows, steps, own);
     (store, rows)
 }
 
@@ -77,11 +74,7 @@ fn run(store: &mut Store, rows: &mut MemRows, steps: &[Step], origin: impl Fn(Lo
     for step in steps {
         match step {
             Step::Apply { command, .. } => {
-                let index = store.applied().0.next();
-                let origin = origin(index);
-                let payload = Payload::Command(codec::encode(&Proposal::new(origin, command.clone(), Author::Nobody)));
-                let batch = store.execute(&[Entry { term: Term(1), index, payload }], rows);
-                rows.write(&batch.writes);
+                apply_next(store, rows, &origin, command.clone(), Author::Nobody);
             }
             Step::Clean { keys, pin } => {
                 let slice = store.compact_slice(rows, *keys, pin.map(Revision));
@@ -135,9 +128,7 @@ proptest! {
         let (mut store, mut rows) = (other, other_rows);
         if view.revision() > view.compacted() && !view.is_alarmed(AlarmKind::Corrupt) {
             let command = Command::Compact { revision: view.revision() };
-            let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: 1 });
-            let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
-            let batch = store.execute(&[Entry { term: Term(1), index: LogIndex(2), payload }], &rows);
+            let batch = store.execute(&[entry(LogIndex(2), own(LogIndex(1)), command, Author::Nobody)], &rows);
             prop_assert!(batch.applied.results[0].1.is_ok());
             rows.write(&batch.writes);
             loop {

@@ -5,27 +5,23 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quorate_core::auth::Author;
 use quorate_core::command::Command;
-use quorate_core::entry::{Entry, Payload};
-use quorate_core::format::codec;
-use quorate_core::operation::{Proposal, Provenance};
+use quorate_core::operation::Provenance;
 use quorate_core::quota::{self, Group, RULES_MAX, Rejection, Rule, Rules, Scope};
 use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest};
 use quorate_core::rng::Rng;
 use quorate_core::rows::MemRows;
 use quorate_core::store::usage::Sizes;
 use quorate_core::store::{Store, View};
-use quorate_core::{Blob, NodeId, Revision, Term};
+use quorate_core::{Blob, NodeId, Revision};
+
+use crate::entries::apply_next;
 
 fn name(rng: &mut Rng, length_max: u64) -> Vec<u8> {
     (0..1 + rng.below(length_max)).map(|_| b"/ab\0\xff"[rng.below(5) as usize]).collect()
 }
 
 fn apply(store: &mut Store, rows: &mut MemRows, command: Command) {
-    let index = store.applied().0.next();
-    let proposal = Proposal::new(Provenance::Converted(index), command, Author::Member);
-    let entry = Entry { term: Term(1), index, payload: Payload::Command(codec::encode(&proposal)) };
-    let batch = store.execute(&[entry], rows);
-    rows.write(&batch.writes);
+    apply_next(store, rows, Provenance::Converted, command, Author::Member);
 }
 
 /// Returns the live and the total size of each group in `scope`, as the command `usage` counts them.

@@ -4,15 +4,13 @@ use std::assert_matches;
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Origin};
-use quorate_core::entry::{Entry, Payload};
-use quorate_core::format::codec;
-use quorate_core::operation::{Proposal, Provenance};
+use quorate_core::command::Command;
 use quorate_core::request::*;
 use quorate_core::rows::MemRows;
 use quorate_core::store::{Allowance, PAIR_BYTES, Shortfall, Store};
-use quorate_core::{Blob, BootId, NodeId, Revision, Term};
+use quorate_core::{Blob, NodeId, Revision};
 
+use crate::entries::{apply_next, own};
 use crate::store_model::any::any_range;
 use crate::store_model::attempts::{NoDisk, check_range};
 use crate::store_model::model::Model;
@@ -35,11 +33,7 @@ impl Member {
     }
 
     fn apply(&mut self, command: Command) {
-        let index = self.store.applied().0.next();
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
-        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
-        let batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
-        self.rows.write(&batch.writes);
+        apply_next(&mut self.store, &mut self.rows, own, command, Author::Nobody);
     }
 
     /// Returns the keys of an inline attempt, which fails if it looks at more than about a hundred keys.

@@ -3,11 +3,10 @@
 use std::assert_matches;
 
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, SessionChange};
-use quorate_core::command::{Command, Origin};
-use quorate_core::entry::{Entry, Payload};
+use quorate_core::command::Command;
+use quorate_core::entry::Entry;
 use quorate_core::error::Error;
-use quorate_core::format::codec;
-use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
+use quorate_core::operation::{Operation, OperationResult};
 use quorate_core::parallel::Sequential;
 use quorate_core::request::{
     Alarm, AlarmKind, DeleteRangeRequest, KeyRange, KeyValue, Lease, PutRequest, RangeRequest,
@@ -16,7 +15,9 @@ use quorate_core::restore::{self, Chunk, Failure, Item, Size, Status, WINDOW};
 use quorate_core::rows::MemRows;
 use quorate_core::store::io::Batch;
 use quorate_core::store::{Backup, Change, History, Import, ImportError, LeaseChange, Store, batches};
-use quorate_core::{Blob, BootId, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, bump, quota, v2};
+use quorate_core::{Blob, LeaseId, LogIndex, NodeId, Revision, Term, Ttl, bump, quota, v2};
+
+use crate::entries::{entry, own};
 
 const ID: u64 = 77;
 const SIZE: Size = Size { bytes: 1 << 20, index_bytes: 0 };
@@ -51,10 +52,9 @@ impl Member {
 
     fn apply(&mut self, operation: impl Into<Operation>) -> Batch {
         let index = self.store.applied().0.next();
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
-        let payload = Payload::Command(codec::encode(&Proposal::new(origin, operation, Author::Member)));
-        self.log.push(Entry { term: Term(1), index, payload: payload.clone() });
-        self.execute(&[Entry { term: Term(1), index, payload }])
+        let entry = entry(index, own(index), operation, Author::Member);
+        self.log.push(entry.clone());
+        self.execute(&[entry])
     }
 
     fn result(&mut self, operation: impl Into<Operation>) -> Result<OperationResult, Error> {

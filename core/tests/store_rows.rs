@@ -5,15 +5,17 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_core::auth::Author;
-use quorate_core::command::{Command, Origin, Outcome};
+use quorate_core::command::{Command, Outcome};
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::format::codec;
-use quorate_core::operation::{OperationResult, Proposal, Provenance};
+use quorate_core::operation::{OperationResult, Proposal};
 use quorate_core::parallel::Sequential;
 use quorate_core::request::*;
 use quorate_core::rows::{MemRows, RowWrite, Rows};
 use quorate_core::store::{LoadError, Store, TooNew, applied_index};
-use quorate_core::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+use quorate_core::{Blob, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
+
+use crate::entries::{apply_next, entry, own};
 
 struct Member {
     store: Store,
@@ -27,12 +29,8 @@ impl Member {
     }
 
     fn apply(&mut self, command: Command) {
-        let index = self.store.applied().0.next();
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
-        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
-        let batch = self.store.execute(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &self.rows);
+        let batch = apply_next(&mut self.store, &mut self.rows, own, command, Author::Nobody);
         assert!(batch.applied.results[0].1.is_ok());
-        self.rows.write(&batch.writes);
     }
 
     fn put(&mut self, key: &[u8], value: &str) {
@@ -86,8 +84,7 @@ fn only_a_value_that_fills_its_entry_keeps_the_entry_in_memory() {
     let put = |bytes| vec![RequestOp::Put(PutRequest::new("k", vec![7; bytes]))];
     for (stored, unused, is_shared) in [(1, 100_000, false), (10_000, 100_000, false), (10_000, 1, true)] {
         let command = Command::Txn(TxnRequest { compare: Vec::new(), success: put(stored), failure: put(unused) });
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: 1 });
-        let bytes = codec::encode(&Proposal::new(origin, command, Author::Nobody));
+        let bytes = codec::encode(&Proposal::new(own(LogIndex(1)), command, Author::Nobody));
         let Member { mut store, rows } = Member::new();
         let batch = store
             .execute(&[Entry { term: Term(1), index: LogIndex(1), payload: Payload::Command(bytes.clone()) }], &rows);
@@ -374,13 +371,8 @@ fn an_entry_of_an_unknown_kind_stops_the_member() {
 fn an_old_build_stops_where_the_feature_level_is_raised_and_a_newer_one_goes_on_there() {
     let entries: Vec<Entry> = [1, 2, 1]
         .into_iter()
-        .zip(1..)
-        .map(|(level, index)| {
-            let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index });
-            let command = Command::RaiseFeatureLevel(FeatureLevel(level));
-            let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Member)));
-            Entry { term: Term(1), index: LogIndex(index), payload }
-        })
+        .zip((1..).map(LogIndex))
+        .map(|(level, index)| entry(index, own(index), Command::RaiseFeatureLevel(FeatureLevel(level)), Author::Member))
         .collect();
     let too_new = TooNew { level: FeatureLevel(2), supported: FeatureLevel(1) };
     let mut rows = MemRows::default();
@@ -414,11 +406,9 @@ fn an_old_build_stops_where_the_feature_level_is_raised_and_a_newer_one_goes_on_
 fn a_put_reads_no_rows_and_writes_two() {
     let mut member = used_member();
     let index = member.store.applied().0.next();
-    let put = PutRequest::new("leased", "w");
-    let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
-    let payload = Payload::Command(codec::encode(&Proposal::new(origin, Command::Put(put), Author::Nobody)));
+    let put = Command::Put(PutRequest::new("leased", "w"));
     let rows = Counted::new(&member.rows);
-    let batch = member.store.execute(&[Entry { term: Term(1), index, payload }], &rows);
+    let batch = member.store.execute(&[entry(index, own(index), put, Author::Nobody)], &rows);
     assert_eq!((rows.gets.get(), rows.scanned.get()), (0, 0));
     let kinds: Vec<u8> = batch.writes.iter().map(|write| write.key[0]).collect();
     assert_eq!(kinds, [0x20, 0x10, 0x05, 0x01], "value and record; once a batch what was applied, and for whom");
@@ -467,11 +457,7 @@ fn a_txn_reads_an_old_revision_that_its_own_batch_wrote() {
         Command::Put(put),
         Command::Txn(TxnRequest { compare: vec![], success: vec![RequestOp::Range(read)], failure: vec![] }),
     ];
-    let entries = (1..).zip(commands).map(|(sequence, command)| {
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence });
-        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
-        Entry { term: Term(1), index: LogIndex(sequence), payload }
-    });
+    let entries = (1..).map(LogIndex).zip(commands).map(|(index, it)| entry(index, own(index), it, Author::Nobody));
     let mut member = Member::new();
     let batch = member.store.execute(&entries.collect::<Vec<_>>(), &member.rows);
     let Ok(OperationResult::V3(Outcome::Txn(txn))) = &batch.applied.results[4].1 else { panic!("the txn failed") };

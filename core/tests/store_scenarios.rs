@@ -6,15 +6,13 @@ pub(crate) mod language;
 use std::fmt::Write as _;
 
 use quorate_core::auth::{AuthRevision, Author, Permission};
-use quorate_core::command::Origin;
-use quorate_core::entry::{Entry, Payload};
-use quorate_core::format::codec;
-use quorate_core::operation::{OperationResult, Proposal, Provenance};
+use quorate_core::operation::OperationResult;
 use quorate_core::rows::MemRows;
 use quorate_core::store::{LeaseChange, Need, Store, View};
-use quorate_core::{BootId, LeaseId, LogIndex, NodeId, Revision, Term};
+use quorate_core::{LeaseId, NodeId, Revision};
 
 use self::language::*;
+use crate::entries::{apply_next, own};
 use crate::scenario;
 
 #[test]
@@ -114,13 +112,8 @@ impl Member {
     }
 
     fn apply(&mut self, text: &str) -> String {
-        let index = self.store.applied().0.next();
-        let origin = Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 });
         let (author, text) = author(&self.store.view(), text);
-        let command = command(text);
-        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, author)));
-        let batch = self.store.execute(&[Entry { term: Term(1), index: LogIndex(index.0), payload }], &self.rows);
-        self.rows.write(&batch.writes);
+        let batch = apply_next(&mut self.store, &mut self.rows, own, command(text), author);
         let sessions = batch.sessions.iter().map(|change| format!(", {change:?}")).collect::<String>();
         let mut line = match &batch.applied.results[0].1 {
             Ok(OperationResult::V3(result)) => outcome(result),

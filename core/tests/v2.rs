@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use quorate_core::auth::Author;
-use quorate_core::command::{self, Origin};
-use quorate_core::entry::{Entry, Payload};
+use quorate_core::command;
 use quorate_core::error::Error;
 use quorate_core::format::codec;
-use quorate_core::operation::{Operation, Proposal, Provenance};
+use quorate_core::operation::{Operation, Provenance};
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rows::MemRows;
 use quorate_core::store::Store;
@@ -18,7 +17,9 @@ use quorate_core::v2::{
     AuthChange, Command, EVENTS_MAX, Expiry, Item, KeyError, LEVEL, Listing, Loader, Method, Path, Replayed, Reply,
     State, Tick, Ticker, Watch, Watchers, Write,
 };
-use quorate_core::{BootId, FeatureLevel, Instant, NodeId, Term};
+use quorate_core::{FeatureLevel, Instant, NodeId};
+
+use crate::entries::{apply_next, own};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -238,14 +239,12 @@ impl Member {
 
     /// Applies `command`, and returns its error. A replay gets the origin of an entry from etcd.
     fn apply(&mut self, command: impl Into<Operation>) -> Option<Error> {
-        let (index, command) = (self.store.applied().0.next(), command.into());
-        let origin = match &command {
-            Operation::V2(it) if matches!(**it, Command::Replay { .. }) => Provenance::Converted(index),
-            _ => Provenance::Quorate(Origin { member: NodeId(1), boot_id: BootId(1), sequence: index.0 }),
+        let command = command.into();
+        let provenance = match &command {
+            Operation::V2(it) if matches!(**it, Command::Replay { .. }) => Provenance::Converted,
+            _ => own,
         };
-        let payload = Payload::Command(codec::encode(&Proposal::new(origin, command, Author::Nobody)));
-        let mut batch = self.store.execute(&[Entry { term: Term(1), index, payload }], &self.rows);
-        self.rows.write(&batch.writes);
+        let mut batch = apply_next(&mut self.store, &mut self.rows, provenance, command, Author::Nobody);
         self.store.check_deep(&self.rows);
         batch.applied.results.pop()?.1.err()
     }
