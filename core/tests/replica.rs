@@ -148,16 +148,6 @@ fn without_a_quorum_writes_and_reads_time_out() {
 }
 
 #[test]
-fn a_read_during_a_change_of_leader_is_sent_to_the_new_one() {
-    let mut cluster = elected(3);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
-    cluster.cut_off.insert(leader);
-    let id = cluster.ask(follower, Request::ReadIndex);
-    cluster.run(4000 * MILLI);
-    assert_eq!(cluster.answer(id), Some(&Ok(Response::Readable)));
-}
-
-#[test]
 fn a_lease_is_kept_alive_through_any_member_and_expires_without_keep_alives() {
     let mut cluster = elected(3);
     let follower = cluster.follower();

@@ -119,22 +119,6 @@ fn members_without_their_state_are_rebuilt_one_by_one() {
     }
 }
 
-#[test]
-fn a_member_without_its_state_that_falls_behind_the_log_gets_a_snapshot() {
-    let mut cluster = three();
-    let stateless = cluster.follower();
-    cluster.lose_state(stateless);
-    cluster.cut_off.insert(stateless);
-    write(&mut cluster, 10);
-    cluster.cut_off.clear();
-    cluster.run(5000 * MILLI);
-    assert!(!cluster[stateless].replica.is_state_lost());
-    assert_eq!(cluster.exclusions(), []);
-    let id = cluster.ask(stateless, put("k", "w"));
-    cluster.run(1000 * MILLI);
-    assert!(cluster.has_succeeded(id), "it serves again");
-}
-
 /// A former bug: the member was excluded because the third one had been heard a moment ago, although the third one had
 /// lost its disk by then.
 #[test]
@@ -225,4 +209,7 @@ fn a_member_repaired_by_a_snapshot_is_not_excluded() {
     late.into_iter().for_each(|message| cluster.step(leader, Input::Receive { from: stateless, message }));
     cluster.run(10_000 * MILLI);
     assert_eq!((cluster[stateless].excluded(), cluster.exclusions()), (None, vec![]));
+    let id = cluster.ask(stateless, put("k", "w"));
+    cluster.run(1000 * MILLI);
+    assert!(cluster.has_succeeded(id), "it serves again");
 }
