@@ -119,22 +119,6 @@ fn members_without_their_state_are_rebuilt_one_by_one() {
     }
 }
 
-#[test]
-fn a_member_without_its_state_that_falls_behind_the_log_gets_a_snapshot() {
-    let mut cluster = three();
-    let stateless = cluster.follower();
-    cluster.lose_state(stateless);
-    cluster.cut_off.insert(stateless);
-    write(&mut cluster, 10);
-    cluster.cut_off.clear();
-    cluster.run(5000 * MILLI);
-    assert!(!cluster[stateless].replica.is_state_lost());
-    assert_eq!(cluster.exclusions(), []);
-    let id = cluster.ask(stateless, put("k", "w"));
-    cluster.run(1000 * MILLI);
-    assert!(cluster.has_succeeded(id), "it serves again");
-}
-
 /// A former bug: the member was excluded because the third one had been heard a moment ago, although the third one had
 /// lost its disk by then.
 #[test]
@@ -200,9 +184,7 @@ fn a_transfer_target_that_cannot_lead_does_not_keep_others_from_their_turn() {
 #[test]
 fn a_member_repaired_by_a_snapshot_is_not_excluded() {
     let mut cluster = three();
-    let leader = cluster.leader();
-    let stateless = cluster.follower();
-    let other = *cluster.members.keys().find(|id| ![leader, stateless].contains(id)).expect("three");
+    let (leader, stateless, other) = cluster.three();
     // It reports that its state is lost, and is not excluded because no other member is reachable.
     cluster.cut_off.insert(other);
     cluster.lose_state(stateless);
@@ -225,4 +207,5 @@ fn a_member_repaired_by_a_snapshot_is_not_excluded() {
     late.into_iter().for_each(|message| cluster.step(leader, Input::Receive { from: stateless, message }));
     cluster.run(10_000 * MILLI);
     assert_eq!((cluster[stateless].excluded(), cluster.exclusions()), (None, vec![]));
+    assert!(cluster.succeeds(stateless, put("k", "w"), 1000 * MILLI), "it serves again");
 }

@@ -11,8 +11,6 @@ use super::{KEY, draw_member, may_stay};
 use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::member::CallId;
-use crate::env::recorder::describe_answer;
-use crate::env::timeline::TimelineEvent;
 use crate::env::{Env, RunStage};
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::{Answer, CallError};
@@ -92,12 +90,8 @@ impl Holder {
                 Op::LeaseGrant { id: env.setup.script.as_ref().map(|_| own_id), ttl: TTL }
             }
             Stage::Holding(Held { id, is_attached: false, .. }) => Op::Put(PutRequest {
-                key: KEY.into(),
-                value: format!("call {}", self.calls).into_bytes().into(),
                 lease: Some(id),
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
+                ..PutRequest::new(KEY, format!("call {}", self.calls).into_bytes())
             }),
             Stage::Holding(Held { id, .. }) => return self.send(env, oracles, now, |_| ClientRequest::KeepAlive(id)),
             Stage::Expiring(id) if oracles.leases.has_ended_before(id, now) => return self.stage = Stage::Done,
@@ -135,11 +129,7 @@ impl Holder {
         answer: Option<Answer>,
     ) -> Verdict {
         let Some(Pending { request, sent, .. }) = self.pending.take_if(|it| it.call == call) else { return Ok(()) };
-        env.recorder.note(now, || TimelineEvent::RequestEnded {
-            client,
-            call,
-            text: answer.as_ref().map_or("gives up".into(), describe_answer),
-        });
+        env.recorder.note_end(now, CallId { client, call }, answer.as_ref());
         if let ClientRequest::Op(id, op) = &request {
             oracles.history.record_end(env, now, *id, op, answer.clone())?;
         }
