@@ -17,7 +17,6 @@ use quorate_core::store::View;
 
 pub use self::holdings::{Hold, Holdings};
 pub use self::leases::LeaseOwners;
-pub use crate::status::SHORT_OF_MEMORY as REFUSAL;
 use crate::status::{Limit, Status};
 
 /// The share of the memory that can be in use before anything is refused.

@@ -9,7 +9,7 @@ use quorate_core::Revision;
 use quorate_core::error::Error;
 
 pub use self::limit::Limit;
-pub(crate) use self::reason::{ACCESS_ENDED, BACKUP_DENIED};
+pub(crate) use self::reason::{ACCESS_ENDED, BACKUP_DENIED, PROXY_SHORT_OF_MEMORY};
 pub use self::reason::{COMPACTED, PREFIX_QUOTA, Reason, SHORT_OF_MEMORY, UNREACHABLE, is_etcd_error, is_go_string};
 
 /// A gRPC status code. The numbers are gRPC's.

@@ -8,7 +8,7 @@ use quorate_core::error::Error;
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
 use quorate_member::rpc::Rpc;
-use quorate_member::status::Status;
+use quorate_member::status::{Reason, Status};
 
 pub(crate) use quorate_jepsen::wire::{decode, key_range, key_value, keys_of, message};
 
@@ -42,5 +42,5 @@ pub(crate) fn error(status: &Status) -> Option<Error> {
 
 /// Whether a prefix quota has refused a write.
 pub(crate) fn is_prefix_refusal(status: &Status) -> bool {
-    status.message.starts_with(quorate_member::service::overrun::REFUSAL)
+    Reason::of(&status.message) == Reason::PrefixQuota
 }

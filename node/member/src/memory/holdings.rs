@@ -18,9 +18,10 @@ use std::time::Duration;
 use quorate_core::Instant;
 
 use super::accounts::{Accounts, Connection, MODEST_BYTES};
-use super::{Counts, Kind, REFUSAL, USABLE_PERCENT, percent, refusal, usable};
+use super::{Counts, Kind, USABLE_PERCENT, percent, refusal, usable};
 use crate::budget::Client;
 use crate::status::Status;
+use crate::status::{PROXY_SHORT_OF_MEMORY, SHORT_OF_MEMORY};
 
 /// With this share of the memory in use, anything new replaces a connection.
 const REPLACING_PERCENT: u64 = 93;
@@ -94,13 +95,13 @@ impl Holdings {
     /// Creates the holdings of a member with `memory_bytes`.
     #[must_use]
     pub fn new(memory_bytes: u64) -> Self {
-        Self::with(memory_bytes, REFUSAL, WATCHER_BYTES)
+        Self::with(memory_bytes, SHORT_OF_MEMORY, WATCHER_BYTES)
     }
 
     /// Creates the holdings of a gRPC proxy with `memory_bytes`.
     #[must_use]
     pub fn of_proxy(memory_bytes: u64) -> Self {
-        Self::with(memory_bytes, "this proxy is short of memory", PROXIED_WATCHER_BYTES)
+        Self::with(memory_bytes, PROXY_SHORT_OF_MEMORY, PROXIED_WATCHER_BYTES)
     }
 
     fn with(memory_bytes: u64, shortage: &'static str, watcher_bytes: u64) -> Self {

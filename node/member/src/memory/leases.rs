@@ -9,8 +9,9 @@ use std::sync::Arc;
 use quorate_core::LeaseId;
 use quorate_core::store::View;
 
-use super::{Kind, Limits, REFUSAL, refusal};
+use super::{Kind, Limits, refusal};
 use crate::budget::Client;
+use crate::status::SHORT_OF_MEMORY;
 use crate::status::Status;
 
 /// The memory of a lease without its keys.
@@ -53,7 +54,7 @@ impl LeaseOwners {
         }
         let count = self.clients.get(client).copied().unwrap_or(0);
         let is_largest = count >= MODEST_LEASES && self.clients.values().all(|other| count > other / 2);
-        if is_largest { Err(refusal(REFUSAL, client, Kind::Lease, count)) } else { Ok(()) }
+        if is_largest { Err(refusal(SHORT_OF_MEMORY, client, Kind::Lease, count)) } else { Ok(()) }
     }
 
     /// Records a grant that this member has applied.

@@ -12,7 +12,7 @@ use quorate_core::quota::{Group, HISTORY_FACTOR, Rule};
 use quorate_core::store::{GroupSize, Growth, View};
 
 use super::Method as _;
-pub use crate::status::PREFIX_QUOTA as REFUSAL;
+use crate::status::PREFIX_QUOTA;
 use crate::status::{Limit, Status};
 
 /// Kubernetes writes a revision to this key before it compacts up to that revision, and skips the compaction if the write fails.
@@ -172,7 +172,7 @@ impl Demand<'_> {
             (format!("{} bytes with history", self.size.bytes), format!("writes only up to {}", self.total_bytes_max()))
         };
         let text = format!(
-            "{REFUSAL}: {group} uses {used} and this write needs {needed}, but the quota of {limit_bytes} bytes for {keys} \
+            "{PREFIX_QUOTA}: {group} uses {used} and this write needs {needed}, but the quota of {limit_bytes} bytes for {keys} \
              allows {allowed}{}",
             self.remedy()
         );

@@ -16,6 +16,8 @@ pub const COMPACTED: Error = Error::Compacted { oldest: Revision(0) };
 pub const UNREACHABLE: &str = "there is no connection available";
 /// The beginning of the message of every refusal for lack of memory.
 pub const SHORT_OF_MEMORY: &str = "this member is short of memory";
+/// The same for a refusal by the gRPC proxy.
+pub(crate) const PROXY_SHORT_OF_MEMORY: &str = "this proxy is short of memory";
 /// The beginning of the message for a write that exceeds a prefix quota.
 pub const PREFIX_QUOTA: &str = "prefix quota exceeded";
 /// The beginning of the message for a stream whose client has lost its access.
@@ -37,7 +39,7 @@ pub enum Reason {
     Error(Error),
     /// A proxy or a stopping member has not accepted the request.
     Unreachable,
-    /// The member is short of memory, and the client already holds its share.
+    /// The member or the proxy is short of memory, and the client already holds its share.
     ShortOfMemory,
     /// The write exceeds a prefix quota.
     PrefixQuota,
@@ -67,7 +69,7 @@ impl Reason {
             _ if message.starts_with(PREFIX_QUOTA) => Self::PrefixQuota,
             _ if message.starts_with(ACCESS_ENDED) => Self::AccessEnded,
             // A client library quotes this text from the frame that closes the connection.
-            _ if message.contains(SHORT_OF_MEMORY) => Self::ShortOfMemory,
+            _ if message.contains(SHORT_OF_MEMORY) || message.contains(PROXY_SHORT_OF_MEMORY) => Self::ShortOfMemory,
             _ if message.contains("message larger than max") => Self::MessageTooLarge,
             _ if message.contains("404 Not Found") || message.contains("HTTP status code 404") => Self::NotGrpc,
             _ => Self::Other,

@@ -7,8 +7,9 @@ use quorate_core::rng::Rng;
 use quorate_core::watch::{Input, Response};
 use quorate_core::{Instant, LeaseId, StreamId, Term, WatchId};
 use quorate_member::budget::Client;
-use quorate_member::memory::{Hold, Holdings, Kind, LeaseOwners, Limits, REFUSAL};
+use quorate_member::memory::{Hold, Holdings, Kind, LeaseOwners, Limits};
 use quorate_member::service::watch::{Encoder, Stream};
+use quorate_member::status::SHORT_OF_MEMORY;
 use quorate_member::status::Status;
 
 use crate::components::in_memory::fixtures::{MILLI, SECOND};
@@ -172,7 +173,7 @@ pub(super) fn watchers(rng: &mut Rng) -> Outcome {
         let is_refused = matches!(input, Some(Input::Create(_, create)) if create.range.is_none());
         same!(
             "whether the reply is a refusal",
-            respond(&mut stream, id, true, is_refused).contains(REFUSAL),
+            respond(&mut stream, id, true, is_refused).contains(SHORT_OF_MEMORY),
             is_refused
         );
         if is_refused {

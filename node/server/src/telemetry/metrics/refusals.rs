@@ -2,6 +2,8 @@
 //!
 //! The counters belong to the process, because its listeners know no member.
 
+use std::sync::LazyLock;
+
 use prometheus::core::{Collector as _, Metric as _};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounterVec, Opts};
