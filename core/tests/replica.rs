@@ -161,12 +161,10 @@ fn a_lease_is_kept_alive_through_any_member_and_expires_without_keep_alives() {
         cluster.run(100 * MILLI);
         assert_eq!(cluster.answer(id), Some(&Ok(Response::KeptAlive(Some(Ttl(2))))));
     }
-    let left = cluster.ask(follower, Request::TimeToLive(lease.id));
-    cluster.run(2500 * MILLI);
-    assert_eq!(cluster.answer(left), Some(&Ok(Response::TimeToLive(Some((Ttl(2), Ttl(1)))))));
-    let gone = cluster.ask(follower, Request::KeepAlive(lease.id));
-    cluster.run(100 * MILLI);
-    assert_eq!(cluster.answer(gone), Some(&Ok(Response::KeptAlive(None))));
+    let answer = cluster.answer_after(follower, Request::TimeToLive(lease.id), 2500 * MILLI);
+    assert_eq!(answer, Some(Ok(Response::TimeToLive(Some((Ttl(2), Ttl(1)))))));
+    let answer = cluster.answer_after(follower, Request::KeepAlive(lease.id), 100 * MILLI);
+    assert_eq!(answer, Some(Ok(Response::KeptAlive(None))));
 }
 
 #[test]

@@ -24,9 +24,7 @@ fn cluster_within(log_memory_bytes: u64) -> Cluster {
 
 fn write(cluster: &mut Cluster, at: NodeId) {
     for number in 0..30 {
-        let id = cluster.ask(at, put("k", vec![number; 1_000]));
-        cluster.run(10 * MILLI);
-        assert!(cluster.has_succeeded(id));
+        assert!(cluster.succeeds(at, put("k", vec![number; 1_000]), 10 * MILLI));
     }
 }
 

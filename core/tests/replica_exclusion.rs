@@ -10,7 +10,7 @@ use quorate_core::request::{Member as MemberInfo, *};
 use quorate_core::rows::RowWrite;
 use quorate_core::{Incarnation, NodeId};
 
-use crate::support::{self, Cluster, HASHES, MILLI, NOTHING, command, put, record};
+use crate::support::{self, Cluster, HASHES, MILLI, NOTHING, change, command, put, record, remove};
 
 fn config(member: u64) -> Config {
     let initial_members = (1..=5).map(record).collect();
@@ -67,9 +67,7 @@ fn a_diverged_member_is_excluded_within_a_second_and_returns_rebuilt() {
         assert_eq!(cluster.answer(refused), Some(&Err(Error::Stopped)));
         let leader = cluster.members.keys().find(|id| **id != diverged && cluster.value(**id, "then").is_some());
         let leader = *leader.expect("both have it");
-        let id = cluster.ask(leader, put("k", "x"));
-        cluster.run(2000 * MILLI);
-        assert!(cluster.has_succeeded(id));
+        assert!(cluster.succeeds(leader, put("k", "x"), 2000 * MILLI));
 
         cluster.rebuild(diverged, Incarnation(99));
         cluster.run(10_000 * MILLI);
@@ -82,9 +80,7 @@ fn a_diverged_member_is_excluded_within_a_second_and_returns_rebuilt() {
             assert_eq!(cluster.value(*id, "else"), None);
             assert_eq!(cluster.members[id].store.hash(), cluster[diverged].store.hash());
         }
-        let id = cluster.ask(diverged, put("k", "y"));
-        cluster.run(1000 * MILLI);
-        assert!(cluster.has_succeeded(id), "it serves again");
+        assert!(cluster.succeeds(diverged, put("k", "y"), 1000 * MILLI), "it serves again");
     }
 }
 
@@ -110,9 +106,7 @@ fn an_unreachable_member_does_not_delay_the_detection_of_a_divergence() {
 #[test]
 fn a_diverged_member_is_not_excluded_while_the_quorum_needs_it() {
     let mut cluster = elected(3);
-    let diverged = cluster.follower();
-    let leader = cluster.leader();
-    let third = *cluster.members.keys().find(|id| **id != diverged && **id != leader).expect("three");
+    let (leader, diverged, third) = cluster.three();
     decide_on_flipped_bits(&mut cluster, &[diverged]);
     // The third member applies the txn and sends its hash, then it is unreachable.
     while let Some((from, to, message)) = cluster.messages.pop_front() {
@@ -164,21 +158,12 @@ fn without_a_majority_nobody_is_excluded_and_writes_are_refused() {
         assert_eq!((member.diverged(), member.excluded()), (None, None), "{id}");
         assert_eq!(alarms(&cluster, *id), [Alarm { kind: AlarmKind::Corrupt, member: NodeId(0) }]);
     }
-    let id = cluster.ask(leader, put("k", "x"));
-    cluster.run(500 * MILLI);
-    assert_eq!(cluster.answer(id), Some(&Err(Error::Corrupt)));
+    let answer = cluster.answer_after(leader, put("k", "x"), 500 * MILLI);
+    assert_eq!(answer, Some(Err(Error::Corrupt)));
 }
 
 fn exclusion_of(id: NodeId, incarnation: Incarnation) -> Alarm {
     Alarm { kind: AlarmKind::Excluded(incarnation), member: id }
-}
-
-fn change(change: MemberChange) -> Request {
-    command(Command::Members(change))
-}
-
-fn remove(id: NodeId) -> Request {
-    change(MemberChange::Remove { id, strict: true })
 }
 
 impl Cluster {

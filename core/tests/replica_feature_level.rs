@@ -66,9 +66,7 @@ impl Cluster {
     }
 
     fn result(&mut self, at: NodeId, request: Request) -> Result<(), Error> {
-        let id = self.ask(at, request);
-        self.run(5000 * MILLI);
-        self.answer(id).expect("answered").clone().map(drop)
+        self.answer_after(at, request, 5000 * MILLI).expect("answered").map(drop)
     }
 
     /// The active level on every member that is not cut off.
@@ -78,10 +76,7 @@ impl Cluster {
     }
 
     fn change(&mut self, change: MemberChange) {
-        let leader = self.leader();
-        let id = self.ask(leader, command(Command::Members(change)));
-        self.run(2000 * MILLI);
-        self.answer(id).expect("answered").as_ref().expect("it works");
+        self.answer_after(self.leader(), support::change(change), 2000 * MILLI).expect("answered").expect("it works");
     }
 }
 

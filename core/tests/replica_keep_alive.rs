@@ -32,10 +32,7 @@ fn kept_alive(ttl: Option<i64>) -> Result<Response, Error> {
 impl Cluster {
     /// Runs a command through a follower, and checks that it is answered.
     fn perform(&mut self, command: Command) {
-        let follower = self.follower();
-        let id = self.ask(follower, Request::Command(command.into()));
-        self.run(10 * MILLI);
-        assert!(self.answer(id).is_some());
+        assert!(self.answer_after(self.follower(), support::command(command), 10 * MILLI).is_some());
     }
 
     /// Sends a keep-alive and delivers messages, without letting time pass.

@@ -92,8 +92,7 @@ fn a_follower_with_a_hung_applier_stops_accepting_entries_and_catches_up_later()
 #[test]
 fn a_follower_with_a_hung_disk_keeps_a_limited_number_of_replies() {
     let mut cluster = elected(3);
-    let (leader, hung) = (cluster.leader(), cluster.follower());
-    let next = *cluster.members.keys().find(|id| ![leader, hung].contains(id)).unwrap();
+    let (leader, hung, next) = cluster.three();
     cluster[hung].slow_disk = true;
     cluster.ask(leader, Request::Transfer(next));
     cluster.run(600_000 * MILLI);
@@ -114,9 +113,7 @@ fn large_proposals_are_rejected_while_one_that_has_timed_out_is_still_on_its_way
     assert_eq!(cluster.answer(rejected), Some(&Err(Error::TooManyRequests)));
     cluster.step(leader, Input::Receive { from, message });
     cluster.run(100 * MILLI);
-    let accepted = cluster.ask(follower, large_put());
-    cluster.run(100 * MILLI);
-    assert!(cluster.has_succeeded(accepted));
+    assert!(cluster.succeeds(follower, large_put(), 100 * MILLI));
 }
 
 #[test]
@@ -140,9 +137,7 @@ fn a_leader_limits_its_uncommitted_entries_while_the_disks_of_a_quorum_hang() {
             cluster.resume_disk(id);
         }
         cluster.run(1000 * MILLI);
-        let accepted = cluster.ask(called, large_put());
-        cluster.run(100 * MILLI);
-        assert!(cluster.has_succeeded(accepted));
+        assert!(cluster.succeeds(called, large_put(), 100 * MILLI));
     }
 }
 

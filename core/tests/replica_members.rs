@@ -12,7 +12,7 @@ use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::{Alarm, AlarmKind, Member as MemberInfo, MemberChange};
 use quorate_core::{Incarnation, NodeId};
 
-use crate::support::{self, Cluster, MILLI, command, put, record};
+use crate::support::{self, Cluster, MILLI, change, command, put, record, remove};
 
 fn config(member: u64) -> Config {
     Config { publish: Some(info(member, "published")), initial_members: initial_members(), ..support::config(member) }
@@ -31,16 +31,8 @@ fn elected(count: u64) -> Cluster {
     Cluster::with(count, config).elected()
 }
 
-fn change(change: MemberChange) -> Request {
-    command(Command::Members(change))
-}
-
 fn add(id: u64, is_learner: bool) -> Request {
     change(MemberChange::Add { member: MemberInfo { is_learner, ..info(id, "") }, learners_max: 1, strict: true })
-}
-
-fn remove(id: NodeId) -> Request {
-    change(MemberChange::Remove { id, strict: true })
 }
 
 fn promote(id: u64) -> Request {
@@ -50,9 +42,7 @@ fn promote(id: u64) -> Request {
 impl Cluster {
     /// What `at` answers to a change within two seconds.
     fn ask_change(&mut self, at: NodeId, request: Request) -> Result<Vec<u64>, Error> {
-        let id = self.ask(at, request);
-        self.run(2000 * MILLI);
-        match self.answer(id).expect("answered").clone() {
+        match self.answer_after(at, request, 2000 * MILLI).expect("answered") {
             Ok(Response::Outcome(V3(Outcome::Members(members)))) => {
                 Ok(members.iter().map(|member| member.id.0).collect())
             }
@@ -67,9 +57,7 @@ impl Cluster {
     }
 
     fn accepts_put(&mut self) -> bool {
-        let id = self.ask(self.leader(), put("k", "v"));
-        self.run(200 * MILLI);
-        self.has_succeeded(id)
+        self.succeeds(self.leader(), put("k", "v"), 200 * MILLI)
     }
 
     fn voters(&self, at: NodeId) -> Vec<u64> {
@@ -111,9 +99,7 @@ fn a_member_is_added_through_any_other_and_votes_once_it_has_caught_up() {
     assert_eq!(cluster.voters(NodeId(4)), [1, 2, 3, 4]);
     assert_eq!(cluster[NodeId(4)].replica.status().recovery_state, RecoveryState::Normal);
     assert_eq!(cluster[follower].store.members().get(NodeId(4)).unwrap().name, "published");
-    let id = cluster.ask(NodeId(4), put("k", "v"));
-    cluster.run(200 * MILLI);
-    assert!(cluster.has_succeeded(id));
+    assert!(cluster.succeeds(NodeId(4), put("k", "v"), 200 * MILLI));
 }
 
 #[test]
@@ -195,9 +181,7 @@ fn a_removed_member_learns_of_it_whether_it_led_or_was_down() {
     assert!(cluster[asleep].knows_of_its_removal(), "it is told when it wakes up");
     assert_eq!(cluster[next].replica.status().term, term, "and it disturbs nobody");
     assert_eq!(cluster.members.values().filter(|member| member.knows_of_its_removal()).count(), 3);
-    let id = cluster.ask(next, put("k", "v"));
-    cluster.run(200 * MILLI);
-    assert!(cluster.has_succeeded(id));
+    assert!(cluster.succeeds(next, put("k", "v"), 200 * MILLI));
 }
 
 #[test]
@@ -216,10 +200,9 @@ fn two_removed_members_do_not_answer_each_other_for_ever() {
 #[test]
 fn a_change_that_could_cost_the_quorum_is_refused() {
     let mut cluster = elected(3);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let (leader, follower, other) = cluster.three();
     cluster.cut_off.insert(follower);
     cluster.run(2000 * MILLI);
-    let other = *cluster.members.keys().find(|id| ![leader, follower].contains(id)).unwrap();
     assert_eq!(cluster.ask_change(leader, add(4, false)), Err(Error::Unhealthy));
     assert_eq!(cluster.ask_change(leader, add(4, true)), Err(Error::Unhealthy));
     assert_eq!(cluster.ask_change(leader, remove(other)), Err(Error::Unhealthy), "one of two would be left");
@@ -260,9 +243,7 @@ fn a_removed_leader_has_a_successor_without_any_timeout() {
     for size in [2, 3, 5] {
         let mut cluster = elected(size);
         let leader = cluster.leader();
-        let removal = cluster.ask(cluster.follower(), remove(leader));
-        cluster.run(10 * MILLI);
-        assert!(cluster.has_succeeded(removal), "{size} members");
+        assert!(cluster.succeeds(cluster.follower(), remove(leader), 10 * MILLI), "{size} members");
         assert_ne!(cluster.leader(), leader);
     }
 }

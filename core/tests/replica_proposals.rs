@@ -22,9 +22,7 @@ fn elected(count: u64) -> Cluster {
 
 /// Grants a lease that expires after two seconds, and runs until one millisecond before that.
 fn with_a_lease_about_to_expire(mut cluster: Cluster, at: NodeId, id: LeaseId) -> Cluster {
-    let granted = cluster.ask(at, command(Command::LeaseGrant(Lease { id, ttl: Ttl(2) })));
-    cluster.run(1999 * MILLI);
-    assert!(cluster.has_succeeded(granted));
+    assert!(cluster.succeeds(at, command(Command::LeaseGrant(Lease { id, ttl: Ttl(2) })), 1999 * MILLI));
     cluster
 }
 
@@ -41,9 +39,8 @@ fn puts_are_not_overtaken_by_proposals_of_the_leader_itself() {
         cluster.run(200 * MILLI);
         let answered = |id: &&RequestId| cluster.has_succeeded(**id);
         assert_eq!(ids.iter().filter(answered).count(), 1200, "of {members} members");
-        let gone = cluster.ask(leader, Request::KeepAlive(LeaseId(7)));
-        cluster.run(200 * MILLI);
-        assert_eq!(cluster.answer(gone), Some(&Ok(Response::KeptAlive(None))), "and the lease has ended");
+        let answer = cluster.answer_after(leader, Request::KeepAlive(LeaseId(7)), 200 * MILLI);
+        assert_eq!(answer, Some(Ok(Response::KeptAlive(None))), "and the lease has ended");
     }
 }
 
@@ -92,9 +89,7 @@ fn proposals_above_the_memory_limit_are_refused_until_others_are_answered() {
     cluster.run(1000 * MILLI);
     assert_eq!(refused(&cluster), 36);
     assert!(ids.iter().all(|id| cluster.answer(*id).is_some()));
-    let id = cluster.ask(only, large_put(&value));
-    cluster.run(1000 * MILLI);
-    assert!(cluster.has_succeeded(id));
+    assert!(cluster.succeeds(only, large_put(&value), 1000 * MILLI));
 }
 
 /// The most memory that a member without a quorum takes, if it is asked more than it can keep for so many seconds.
@@ -150,9 +145,7 @@ fn a_put_that_nobody_waits_for_any_more_is_applied_all_the_same() {
     cluster.run(7500 * MILLI);
     assert_matches!(cluster.answer(id), Some(Err(Error::Timeout | Error::TimeoutLeaderFailed)));
     cluster.resume_disk(only);
-    let id = cluster.ask(only, put("k", "w"));
-    cluster.run(100 * MILLI);
-    assert!(cluster.has_succeeded(id));
+    assert!(cluster.succeeds(only, put("k", "w"), 100 * MILLI));
     assert_eq!(cluster[only].store.view().revision().0, 3, "both are there");
 }
 

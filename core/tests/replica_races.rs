@@ -56,10 +56,8 @@ fn the_second_leader_records_the_initial_members_if_the_first_hands_over_at_once
         cluster.deliver_unless(|_, it| matches!(it, PeerMessage::Raft(Message { body: Body::Append { .. }, .. })));
     }
     let (first_term, second) = (cluster[first].replica.status().term, cluster.follower());
-    let id = cluster.ask(first, Request::Transfer(second));
-    cluster.run(2000 * MILLI);
-
-    assert_eq!(cluster.answer(id), Some(&Ok(Response::Transferred)));
+    let answer = cluster.answer_after(first, Request::Transfer(second), 2000 * MILLI);
+    assert_eq!(answer, Some(Ok(Response::Transferred)));
     let entry = cluster[second].replica.raft().entry(LogIndex(2)).expect("the log is not compacted");
     assert!(entry.term > first_term, "the first leader appended only one entry");
     for member in cluster.members.values() {
@@ -151,8 +149,6 @@ fn a_user_can_change_the_peer_urls_of_a_member() {
     let change = MemberChange::Update { id, peer_urls: vec!["http://new:2380".into()] };
     assert_eq!(cluster[leader].store.members().check_started(&change), Ok(()));
     let author = Author::User { name: "u".into(), revision: AuthRevision(1) };
-    let request = cluster.ask(leader, Request::CommandBy(author, Command::Members(change).into()));
-    cluster.run(1000 * MILLI);
-    assert!(cluster.has_succeeded(request));
+    assert!(cluster.succeeds(leader, Request::CommandBy(author, Command::Members(change).into()), 1000 * MILLI));
     assert_eq!(cluster[id].store.members().get(id).expect("a member").peer_urls, ["http://new:2380"]);
 }

@@ -116,7 +116,6 @@ fn an_abandoned_pause_ends_after_ten_seconds_and_costs_no_lease() {
     assert_eq!((status(&cluster), cluster.answer(renewal)), (Status::Paused, Some(&Err(Error::PausedForRestore))));
     cluster.run(3 * SECOND);
     assert_eq!(status(&cluster), Status::Failed(Failure::Expired));
-    let renewal = cluster.ask(leader, Request::KeepAlive(LEASE));
-    cluster.run(SECOND);
-    assert_eq!(cluster.answer(renewal), Some(&Ok(Response::KeptAlive(Some(Ttl(3))))));
+    let answer = cluster.answer_after(leader, Request::KeepAlive(LEASE), SECOND);
+    assert_eq!(answer, Some(Ok(Response::KeptAlive(Some(Ttl(3))))));
 }

@@ -49,11 +49,6 @@ fn hand_over(cluster: &mut Cluster, to: NodeId) {
     assert_eq!(cluster.leader(), to);
 }
 
-fn log_entries(cluster: &Cluster, member: NodeId) -> u64 {
-    let raft = cluster[member].replica.raft();
-    raft.status().last.0 - raft.log_start().0
-}
-
 #[track_caller]
 fn assert_succeeds(cluster: &Cluster, member: NodeId, request: RequestId, snapshots: usize) {
     assert!(cluster.has_succeeded(request), "{:?}", cluster.answer(request));
@@ -152,10 +147,10 @@ fn entries_are_kept_only_until_the_request_has_timed_out() {
     let request = forward_and_cut_off(&mut cluster, follower);
     cluster.run(6900 * MILLI);
     write(&mut cluster, 30, 1);
-    assert!([leader, third].iter().all(|member| log_entries(&cluster, *member) > 30));
+    assert!([leader, third].iter().all(|member| cluster[*member].log_entries() > 30));
     cluster.run(100 * MILLI);
     write(&mut cluster, 1, 1);
-    assert_eq!([leader, third].map(|member| log_entries(&cluster, member)), [1, 1]);
+    assert_eq!([leader, third].map(|member| cluster[member].log_entries()), [1, 1]);
     assert_eq!(cluster.answer(request), Some(&Err(Error::Timeout)));
 }
 
@@ -180,7 +175,7 @@ fn beyond_the_byte_limit_the_client_is_told_that_the_outcome_is_unknown() {
     let (mut cluster, [leader, follower, third]) = elected();
     let request = forward_and_cut_off(&mut cluster, follower);
     write(&mut cluster, 12, 1 << 20);
-    assert!([leader, third].iter().all(|member| log_entries(&cluster, *member) <= 8));
+    assert!([leader, third].iter().all(|member| cluster[*member].log_entries() <= 8));
     // The follower resubmits the write to the new leader, and so finds out that the snapshot contained it.
     hand_over(&mut cluster, third);
     cluster.cut_off.clear();

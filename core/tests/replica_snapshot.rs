@@ -78,7 +78,7 @@ fn a_snapshot_arrives_while_clients_write_more_than_the_log_keeps() {
     assert_eq!(cluster[lagging].count(RESTORES), 1);
     cluster.ask(leader, put("one", "more"));
     cluster.run(1000 * MILLI);
-    assert!(log(&cluster, leader) < 20, "what was kept for the follower is not kept any more");
+    assert!(cluster[leader].log_entries() < 20, "what was kept for the follower is not kept any more");
 }
 
 #[test]
@@ -126,12 +126,6 @@ fn a_snapshot_begins_again_at_once_if_its_receiver_has_lost_the_first_chunks() {
     assert_eq!(cluster[lagging].count(RESTORES), 1);
 }
 
-/// How many entries a member's log has.
-fn log(cluster: &Cluster, id: NodeId) -> u64 {
-    let raft = cluster[id].replica.raft();
-    raft.status().last.0 - raft.log_start().0
-}
-
 #[test]
 fn the_log_kept_for_a_follower_that_acknowledges_nothing_is_bounded() {
     let (mut cluster, leader, lagging) = left_behind();
@@ -139,7 +133,7 @@ fn the_log_kept_for_a_follower_that_acknowledges_nothing_is_bounded() {
     for number in 500..1500 {
         cluster.ask(leader, large_put(number));
         cluster.run(20 * MILLI);
-        let kept = log(&cluster, leader);
+        let kept = cluster[leader].log_entries();
         assert!(kept <= 4 * 8 + 2, "{kept} entries of 2 KiB, with a budget of 4 times 16 KiB");
     }
     assert_eq!(cluster[lagging].count(RESTORES), 0);
@@ -169,9 +163,8 @@ fn a_diverged_member_serves_again_once_a_snapshot_has_replaced_its_state() {
     let member = &cluster[diverged];
     assert_eq!((member.count(RESTORES), member.diverged(), member.excluded()), (1, None, None));
     assert_eq!(member.store.hash(), cluster[leader].store.hash());
-    let id = cluster.ask(diverged, Request::ReadIndex);
-    cluster.run(1000 * MILLI);
-    assert_eq!(cluster.answer(id), Some(&Ok(Response::Readable)));
+    let answer = cluster.answer_after(diverged, Request::ReadIndex, 1000 * MILLI);
+    assert_eq!(answer, Some(Ok(Response::Readable)));
 }
 
 #[test]

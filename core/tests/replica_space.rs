@@ -30,9 +30,7 @@ fn elected(members: u64) -> Cluster {
 }
 
 fn error(cluster: &mut Cluster, member: NodeId, request: Request) -> Option<Error> {
-    let id = cluster.ask(member, request);
-    cluster.run(100 * MILLI);
-    cluster.answer(id).expect("no request waits").clone().err()
+    cluster.answer_after(member, request, 100 * MILLI).expect("no request waits").err()
 }
 
 fn assert_only_deletes_work(cluster: &mut Cluster, members: &[NodeId]) {

@@ -184,9 +184,7 @@ fn a_transfer_target_that_cannot_lead_does_not_keep_others_from_their_turn() {
 #[test]
 fn a_member_repaired_by_a_snapshot_is_not_excluded() {
     let mut cluster = three();
-    let leader = cluster.leader();
-    let stateless = cluster.follower();
-    let other = *cluster.members.keys().find(|id| ![leader, stateless].contains(id)).expect("three");
+    let (leader, stateless, other) = cluster.three();
     // It reports that its state is lost, and is not excluded because no other member is reachable.
     cluster.cut_off.insert(other);
     cluster.lose_state(stateless);
@@ -209,7 +207,5 @@ fn a_member_repaired_by_a_snapshot_is_not_excluded() {
     late.into_iter().for_each(|message| cluster.step(leader, Input::Receive { from: stateless, message }));
     cluster.run(10_000 * MILLI);
     assert_eq!((cluster[stateless].excluded(), cluster.exclusions()), (None, vec![]));
-    let id = cluster.ask(stateless, put("k", "w"));
-    cluster.run(1000 * MILLI);
-    assert!(cluster.has_succeeded(id), "it serves again");
+    assert!(cluster.succeeds(stateless, put("k", "w"), 1000 * MILLI), "it serves again");
 }

@@ -1,10 +1,13 @@
 //! Steps and questions that the tests of replicas share. `sim/src/components/in_memory.rs` drives their members.
 
+use std::time::Duration;
+
 use quorate_core::command::Command;
 use quorate_core::entry::RecoveryState;
+use quorate_core::error::Error;
 use quorate_core::replica::Config;
-use quorate_core::replica::io::{Input, Output, Request};
-use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
+use quorate_core::replica::io::{Input, Output, Request, Response};
+use quorate_core::request::{KeyRange, MemberChange, PutRequest, RangeRequest};
 use quorate_core::{Blob, Incarnation, Instant, NodeId, RequestId};
 
 use crate::components::in_memory::Member;
@@ -13,6 +16,14 @@ pub(crate) use crate::components::in_memory::replica::*;
 
 pub(crate) fn put(key: impl Into<Blob>, value: impl Into<Blob>) -> Request {
     command(Command::Put(PutRequest::new(key, value)))
+}
+
+pub(crate) fn change(change: MemberChange) -> Request {
+    command(Command::Members(change))
+}
+
+pub(crate) fn remove(id: NodeId) -> Request {
+    change(MemberChange::Remove { id, strict: true })
 }
 
 impl Cluster {
@@ -51,6 +62,23 @@ impl Cluster {
         matches!(self.answer(id), Some(Ok(_)))
     }
 
+    /// Passes a request to a member, and lets `span` pass. Returns the answer, or `None` if the request still waits.
+    pub(crate) fn answer_after(
+        &mut self,
+        at: NodeId,
+        request: Request,
+        span: Duration,
+    ) -> Option<Result<Response, Error>> {
+        let id = self.ask(at, request);
+        self.run(span);
+        self.answer(id).cloned()
+    }
+
+    /// Passes a request to a member, lets `span` pass, and returns whether the request has succeeded.
+    pub(crate) fn succeeds(&mut self, at: NodeId, request: Request, span: Duration) -> bool {
+        matches!(self.answer_after(at, request, span), Some(Ok(_)))
+    }
+
     /// Returns the value of `key` in a member's applied state.
     pub(crate) fn value(&self, at: NodeId, key: &'static str) -> Option<Blob> {
         let request = RangeRequest::new(KeyRange::Key(key.into()));
@@ -69,6 +97,12 @@ impl Member<Process> {
     /// Returns when the member learned that its incarnation is excluded.
     pub(crate) fn excluded(&self) -> Option<Instant> {
         self.times(|it| *it == Output::Excluded).pop()
+    }
+
+    /// Returns the number of entries in the member's log.
+    pub(crate) fn log_entries(&self) -> u64 {
+        let raft = self.replica.raft();
+        raft.status().last.0 - raft.log_start().0
     }
 
     pub(crate) fn knows_of_its_removal(&self) -> bool {
