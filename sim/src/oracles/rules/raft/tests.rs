@@ -1,40 +1,22 @@
-use std::time::Duration;
-
-use quorate_core::entry::{HardState, Identity, Recovered, RecoveryState};
+use quorate_core::entry::RecoveryState;
 use quorate_core::raft::{Body, Message};
-use quorate_core::{ClusterId, FeatureLevel, Generation, Incarnation, NodeId, Term, WriteId};
+use quorate_core::{FeatureLevel, Incarnation, NodeId, Term, WriteId};
 
 use super::*;
+use crate::components::in_memory::fixtures::recovered;
 
 fn first_of_three() -> (Raft, RaftRules) {
     let settings = Config {
-        heartbeat: Duration::from_millis(100),
-        election_timeout: Duration::from_secs(1),
-        seed: 1,
         append_bytes_max: 1000,
         inflight_messages_max: 4,
         inflight_bytes_max: 4000,
         catchup_entries: 100,
         catchup_bytes: 10_000,
         feature_level_max: FeatureLevel(0),
+        ..Config::new(1)
     };
-    let recovered = Recovered {
-        identity: Identity {
-            cluster: ClusterId(1),
-            member: NodeId(1),
-            incarnation: Incarnation(1),
-            recovery_state: RecoveryState::Normal,
-        },
-        hard_state: HardState::default(),
-        start_index: LogIndex(0),
-        start_term: Term(0),
-        config: Configuration {
-            voters: (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect(),
-            ..Configuration::default()
-        },
-        entries: Vec::new(),
-        generation: Generation(0),
-    };
+    let voters = (1..=3).map(|id| (NodeId(id), Incarnation(id))).collect();
+    let recovered = recovered(NodeId(1), Incarnation(1), voters, RecoveryState::Normal);
     let raft = Raft::new(settings.clone(), recovered, LogIndex(0), Instant(0));
     let rules = RaftRules::new(&raft, settings, LogIndex(0));
     (raft, rules)
