@@ -26,7 +26,7 @@ use quorate_core::replica::space::{Measurement, Room};
 use quorate_core::{Instant, NodeId, RequestId};
 
 use crate::links::{Links, is_message};
-use crate::scenario::{happen_as_written, in_steps};
+use crate::scenario::{happen_as_written, in_steps_with_commas};
 use crate::support::{APPLIES, Cluster, SECOND, config, put};
 
 /// A message takes up to this long, even without a limit on its uplink.
@@ -202,7 +202,7 @@ impl Scene {
 fn scenarios_happen_as_written() {
     happen_as_written("handover", |text| {
         let mut scene = Scene::default();
-        in_steps(text, |commands| {
+        in_steps_with_commas(text, |commands| {
             commands.into_iter().for_each(|command| scene.perform(command));
             scene.end_step()
         })

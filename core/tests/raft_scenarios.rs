@@ -45,18 +45,13 @@ fn raft_scenarios_happen_as_written() {
 /// The scenario with what really happened in place of what was written.
 fn run(text: &str) -> String {
     let mut world = World::default();
-    let mut happened = String::new();
-    for block in text.trim_end().split("\n\n") {
-        let (commands, _) = block.split_once("\n----").unwrap_or((block, ""));
-        world.log.clear();
-        for command in commands.lines().filter(|line| !line.starts_with('#')) {
+    scenario::in_steps(text, |commands| {
+        for command in commands {
             eprintln!("  {command}");
             world.run(command);
         }
-        write!(happened, "{commands}\n----\n{}\n", world.log).unwrap();
-    }
-    happened.truncate(happened.trim_end().len());
-    happened + "\n"
+        std::mem::take(&mut world.log)
+    })
 }
 
 /// The parts of a member that survive a crash.

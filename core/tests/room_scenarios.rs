@@ -20,7 +20,7 @@ use quorate_core::replica::space::{IndexUsage, Measurement, Room};
 use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::{Incarnation, NodeId};
 
-use crate::scenario::{happen_as_written, in_steps};
+use crate::scenario::{happen_as_written, in_steps_with_commas};
 use crate::support::{Cluster, MILLI, RESTORES, SECOND, command, config, put};
 
 #[derive(Default)]
@@ -134,7 +134,7 @@ impl Scene {
 fn scenarios_happen_as_written() {
     happen_as_written("room", |text| {
         let mut scene = Scene::default();
-        in_steps(text, |commands| {
+        in_steps_with_commas(text, |commands| {
             commands.into_iter().for_each(|command| scene.perform(command));
             scene.cluster.run(3 * SECOND);
             scene.describe();

@@ -27,18 +27,14 @@ fn store_scenarios_happen_as_written() {
 /// The scenario with what really happened in place of what was written.
 fn run(text: &str) -> String {
     let mut member = Member::new();
-    let mut happened = String::new();
-    for block in text.trim_end().split("\n\n") {
-        let (commands, _) = block.split_once("\n----").unwrap_or((block, ""));
-        let _ = write!(happened, "{commands}\n----\n");
-        for command in commands.lines().filter(|line| !line.starts_with('#')) {
+    scenario::in_steps(text, |commands| {
+        let mut happened = String::new();
+        for command in commands {
             member.run(command, &mut happened);
             member.store.check_deep(&member.rows);
         }
-        happened.push('\n');
-    }
-    happened.pop();
-    happened
+        happened
+    })
 }
 
 struct Member {

@@ -66,11 +66,9 @@ fn world(ring_bytes_max: u64) -> World {
 /// The scenario with what really happened in place of what was written.
 fn run(text: &str) -> String {
     let mut world = world(400);
-    let mut happened = String::new();
-    for block in text.split("\n\n") {
-        let (commands, _) = block.split_once("\n----").unwrap_or((block, ""));
-        let _ = write!(happened, "{commands}\n----\n");
-        for command in commands.lines().filter(|line| !line.starts_with('#')) {
+    scenario::in_steps(text, |commands| {
+        let mut happened = String::new();
+        for command in commands {
             let mut out = Vec::new();
             let input = world.input(command);
             world.hub.step(world.now, input, &world.history, &mut out);
@@ -79,10 +77,8 @@ fn run(text: &str) -> String {
                 let _ = writeln!(happened, "{}", world.print(&output));
             }
         }
-        happened.push('\n');
-    }
-    happened.pop();
-    happened
+        happened
+    })
 }
 
 impl World {

@@ -20,13 +20,18 @@ pub(crate) fn happen_as_written(folder: &str, run: impl Fn(&str) -> String) {
     }
 }
 
-/// Passes the commands of each step in `text` to `run`, and returns the text with the outputs of `run`. An empty line ends a
-/// step, and its output follows a line `----`. Commas or lines separate the commands.
+/// Passes the command lines of each step in `text` to `run`, and returns the text with the outputs of `run`. An empty line ends
+/// a step, and its output follows a line `----`.
 pub(crate) fn in_steps(text: &str, mut run: impl FnMut(Vec<&str>) -> String) -> String {
     let steps = text.split("\n\n").map(|step| {
         let input = step.split("----").next().unwrap().trim_end();
         let lines = input.lines().filter(|line| !line.starts_with('#'));
-        format!("{input}\n----\n{}", run(lines.flat_map(|line| line.split(", ")).collect()))
+        format!("{input}\n----\n{}", run(lines.collect()))
     });
     Vec::from_iter(steps).join("\n")
+}
+
+/// Works like [`in_steps`], but commas separate commands too.
+pub(crate) fn in_steps_with_commas(text: &str, mut run: impl FnMut(Vec<&str>) -> String) -> String {
+    in_steps(text, |lines| run(lines.into_iter().flat_map(|line| line.split(", ")).collect()))
 }
