@@ -20,7 +20,7 @@ use crate::actors::provisioning::set_up_recorded_members;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::event::{Event, queue};
-use crate::env::recorder::describe_answer;
+use crate::env::member::CallId;
 use crate::env::situations::Situation;
 use crate::env::timeline::TimelineEvent;
 use crate::env::{Env, RunStage};
@@ -499,8 +499,7 @@ impl FinalPhase {
             return Ok(());
         };
         let client = env.link_of_probe();
-        let text = answer.as_ref().map_or("gives up".into(), describe_answer);
-        env.recorder.note(now, || TimelineEvent::RequestEnded { client, call, text });
+        env.recorder.note_end(now, CallId { client, call }, answer.as_ref());
         if matches!(self.phase, Phase::Probing { .. }) && self.preparation.is_undone_by(&op, answer.as_ref()) {
             self.interrupted_probes = Some(self.phase);
             self.begin_preparing(env, oracles, now);

@@ -17,7 +17,6 @@ use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
-use crate::env::recorder::describe_answer;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::audit::check_member_change;
 use crate::oracles::membership::MemberReply;
@@ -105,8 +104,7 @@ impl Actor for Admins {
         let Pending { ref task, floor } = pending;
 
         env.trace.event(now, Kind::Client, link, call, &[], || format!("{task:?} ended with {answer:?}"));
-        let text = answer.as_ref().map_or("gives up".into(), describe_answer);
-        env.recorder.note(now, || TimelineEvent::RequestEnded { client: link, call, text });
+        env.recorder.note_end(now, CallId { client: link, call }, answer.as_ref());
         self.check_permission(oracles, number, task, answer.as_ref())?;
         match answer {
             Some(Ok(bytes)) => self.admin_learns(env, oracles, now, number, &pending, bytes)?,

@@ -16,7 +16,6 @@ use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::{CallId, Subscription};
-use crate::env::recorder::describe_answer;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::call::Answer;
@@ -109,10 +108,7 @@ impl Actor for ControlPlane {
             ControlPlaneClient::Compactor(number) => self.compactors[number].caller.finish(call.call),
         };
         let Some(Pending { request: ClientRequest::Op(id, op), .. }) = pending else { return Ok(()) };
-        env.recorder.note(now, || {
-            let text = answer.as_ref().map_or("gives up".into(), describe_answer);
-            TimelineEvent::RequestEnded { client: call.client, call: call.call, text }
-        });
+        env.recorder.note_end(now, call, answer.as_ref());
         let members = oracles.members_to_ask(env);
         let failed = !matches!(answer, Some(Ok(_)));
         let outcome = known_outcome(&op, answer.as_ref());
@@ -298,9 +294,8 @@ impl ControlPlane {
                 if let Some((member, connection)) = informer.and_then(|informer| informer.watch.stream()) {
                     let link = self.link_of_control_client(plane_client);
                     let subscription = Subscription { client: link - env.setup.clients, connection };
-                    let at = env.request_arrival(now, link);
                     let request = Event::WatchRequest { member, subscription, request: Box::new(progress_request()) };
-                    env.events.push(at, queue::client(link, 0), request);
+                    env.send_from_client(now, link, request);
                 }
             }
             Next::Wait(span) => return self.set_control_timer(env, plane_client, now + span),
@@ -366,9 +361,8 @@ impl ControlPlane {
             text: format!("controller {number} watches on {member}", member = Name(member)),
         });
         let subscription = Subscription { client, connection };
-        let at = env.request_arrival(now, link);
         let subscribe = Event::Subscribe { member, subscription, token: env.certificate(), requests: vec![request] };
-        env.events.push(at, queue::client(link, 0), subscribe);
+        env.send_from_client(now, link, subscribe);
     }
 
     /// Closes a watch stream of a controller, if it was open. `open` is the member and the number of the stream.
@@ -376,8 +370,7 @@ impl ControlPlane {
         let Some((member, connection)) = open else { return };
         let link = self.link_of_control_client(ControlPlaneClient::Controller(number));
         let subscription = Subscription { client: link - env.setup.clients, connection };
-        let at = env.request_arrival(now, link);
-        env.events.push(at, queue::client(link, 0), Event::Unsubscribe { member, subscription });
+        env.send_from_client(now, link, Event::Unsubscribe { member, subscription });
     }
 
     /// Returns the controller that opened `subscription`, and whether that stream is still its current one.

@@ -149,8 +149,7 @@ impl ExternalWatches {
         if let Some((member, connection)) = open.watch.stream() {
             open.watch.connected = false;
             let subscription = Subscription { client, connection };
-            let at = env.request_arrival(now, link);
-            env.events.push(at, queue::client(link, 0), Event::Unsubscribe { member, subscription });
+            env.send_from_client(now, link, Event::Unsubscribe { member, subscription });
         }
     }
 
@@ -165,9 +164,8 @@ impl ExternalWatches {
         let (member, connection) = (watch.member, watch.connection + 1);
         let requests = vec![watch.connect(member, connection)];
         let subscription = Subscription { client, connection };
-        let at = env.request_arrival(now, link);
         let subscribe = Event::Subscribe { member, subscription, token: None, requests };
-        env.events.push(at, queue::client(link, 0), subscribe);
+        env.send_from_client(now, link, subscribe);
     }
 
     /// Returns the watches that are neither closed nor canceled.

@@ -16,8 +16,6 @@ use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
-use crate::env::recorder::describe_answer;
-use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::{Answer, CallError};
 use crate::plan::script::TokenChoice;
@@ -202,11 +200,7 @@ impl KeyClients {
         answer: Answer,
     ) -> Verdict {
         let Some(pending) = self.clients[call.client].caller.finish(call.call) else { return Ok(()) };
-        env.recorder.note(now, || TimelineEvent::RequestEnded {
-            client: call.client,
-            call: call.call,
-            text: describe_answer(&answer),
-        });
+        env.recorder.note_end(now, call, Some(&answer));
         let failed = matches!(answer, Err(CallError::Broken | CallError::Refused));
         if env.is_embedded {
             self.external_answers.push((call.client, Some(answer.clone())));
@@ -274,11 +268,7 @@ impl KeyClients {
             self.external_answers.push((call.client, None));
         }
         env.trace.event(now, Kind::Client, call.client, call.call, &[], || format!("{call:?} times out"));
-        env.recorder.note(now, || TimelineEvent::RequestEnded {
-            client: call.client,
-            call: call.call,
-            text: "gives up".into(),
-        });
+        env.recorder.note_end(now, call, None);
         match pending.request {
             ClientRequest::Op(id, op) => drop(oracles.history.record_end(env, now, id, &op, None)?),
             ClientRequest::TimeToLive(_) => oracles.leases.drop_time_to_live_request(call),

@@ -15,7 +15,6 @@ use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::{CallId, Subscription};
-use crate::env::recorder::describe_answer;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
 use crate::plan::call::{Answer, CallError};
@@ -133,10 +132,7 @@ impl Actor for LockClients {
             LockClient::Observer(number) => self.observers[number].caller.finish(call.call),
         };
         let Some(Pending { request, sent, .. }) = pending else { return Ok(()) };
-        env.recorder.note(now, || {
-            let text = answer.as_ref().map_or("gives up".into(), describe_answer);
-            TimelineEvent::RequestEnded { client: call.client, call: call.call, text }
-        });
+        env.recorder.note_end(now, call, answer.as_ref());
         let members = oracles.members_to_ask(env);
         let failed = !matches!(answer, Some(Ok(_)));
         match (lock_client, &request) {
@@ -510,10 +506,9 @@ impl LockClients {
         let Some((member, (connection, request))) = opened else { return };
         let link = self.link_of_lock_client(lock_client);
         let subscription = Subscription { client: link - env.setup.clients, connection };
-        let at = env.request_arrival(now, link);
         let subscribe =
             Event::Subscribe { member, subscription, token: env.identity(now, link), requests: vec![request] };
-        env.events.push(at, queue::client(link, 0), subscribe);
+        env.send_from_client(now, link, subscribe);
         let pause = match lock_client {
             LockClient::Contender(number) => SECOND / 2 + self.contenders[number].think_time(),
             LockClient::Observer(number) => self.observers[number].think_time(),
@@ -528,8 +523,7 @@ impl LockClients {
         let Some(watch) = self.watch_of(lock_client).as_mut().filter(|watch| watch.connected) else { return };
         watch.connected = false;
         let (member, subscription) = (watch.member, Subscription { client, connection: watch.connection });
-        let at = env.request_arrival(now, link);
-        env.events.push(at, queue::client(link, 0), Event::Unsubscribe { member, subscription });
+        env.send_from_client(now, link, Event::Unsubscribe { member, subscription });
     }
 
     /// Returns the contender or observer whose open stream is `subscription`.

@@ -10,8 +10,6 @@ use crate::devices::name::Name;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
-use crate::env::recorder::describe_answer;
-use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::{Answer, CallError};
 use crate::plan::script::TokenChoice;
@@ -88,8 +86,7 @@ impl Actor for Operators {
     ) -> Verdict {
         let number = call.client - self.links.start;
         let Some(pending) = self.operators[number].caller.finish(call.call) else { return Ok(()) };
-        let text = answer.as_ref().map_or("gives up".into(), describe_answer);
-        env.recorder.note(now, || TimelineEvent::RequestEnded { client: call.client, call: call.call, text });
+        env.recorder.note_end(now, call, answer.as_ref());
         if let ClientRequest::Op(id, op) = &pending.request
             && oracles.history.record_end(env, now, *id, op, answer.clone())?
             && let Some(Ok(bytes)) = &answer

@@ -17,7 +17,6 @@ use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
-use crate::env::recorder::describe_answer;
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::Answer;
@@ -144,8 +143,7 @@ impl Actor for Option<Restorer> {
     ) -> Verdict {
         let Some(restorer) = self else { return Ok(()) };
         let Some((id, step, before)) = restorer.pending.remove(&call) else { return Ok(()) };
-        let text = || answer.as_ref().map_or("gives up".into(), describe_answer);
-        env.recorder.note(now, || TimelineEvent::RequestEnded { client, call, text: text() });
+        env.recorder.note_end(now, CallId { client, call }, answer.as_ref());
         let answer = answer.map(|answer| answer.map(wire::message::<RestoreResponse>));
         answer.iter().flatten().try_for_each(|reply| oracles.check_restore_reply(id, &before, reply))?;
         if let Some(command) = restorer.commands.iter_mut().find(|command| command.id == id) {

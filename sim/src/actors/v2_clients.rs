@@ -159,6 +159,5 @@ impl V2Clients {
 }
 
 fn send(env: &mut Env, now: Nanos, link: usize, (member, epoch): (usize, u64), task: Task) {
-    let at = env.request_arrival(now, link);
-    env.events.push(at, queue::client(link, 0), Event::V2Task { member, epoch, task: Box::new(task) });
+    env.send_from_client(now, link, Event::V2Task { member, epoch, task: Box::new(task) });
 }

@@ -195,8 +195,7 @@ impl WatchClients {
         let subscription = Subscription { client: number, connection: client.connection };
         let link = env.link_of_watcher(number);
         let token = borrowed_token(env, number);
-        let at = env.request_arrival(now, link);
-        env.events.push(at, queue::client(link, 0), Event::Subscribe { member, subscription, token, requests });
+        env.send_from_client(now, link, Event::Subscribe { member, subscription, token, requests });
     }
 
     /// Closes the client's stream, if it has one.
@@ -207,8 +206,7 @@ impl WatchClients {
             let (member, subscription) =
                 (client.member, Subscription { client: number, connection: client.connection });
             client.disconnected();
-            let at = env.request_arrival(now, link);
-            env.events.push(at, queue::client(link, 0), Event::Unsubscribe { member, subscription });
+            env.send_from_client(now, link, Event::Unsubscribe { member, subscription });
         }
     }
 
@@ -256,9 +254,8 @@ impl WatchClients {
             });
         }
         for request in requests {
-            let at = env.request_arrival(now, link);
             let request = Box::new(request);
-            env.events.push(at, queue::client(link, 0), Event::WatchRequest { member, subscription, request });
+            env.send_from_client(now, link, Event::WatchRequest { member, subscription, request });
         }
     }
 
@@ -296,8 +293,7 @@ impl WatchClients {
             // The client opens the stream again with all of its watchers, possibly with a newer token.
             let (member, link) = (client.member, env.link_of_watcher(subscription.client));
             self.clients[subscription.client].disconnected();
-            let at = env.request_arrival(now, link);
-            env.events.push(at, queue::client(link, 0), Event::Unsubscribe { member, subscription });
+            env.send_from_client(now, link, Event::Unsubscribe { member, subscription });
             return Ok(());
         }
         let member = self.clients[subscription.client].member;

@@ -69,6 +69,12 @@ impl Env {
         state.last_request_at
     }
 
+    /// Sends a message from the client on `link`. `event` is its arrival.
+    pub(crate) fn send_from_client(&mut self, now: Nanos, link: usize, event: Event) {
+        let at = self.request_arrival(now, link);
+        self.events.push(at, queue::client(link, 0), event);
+    }
+
     /// Delays an event for the client on `link` until that client's pause ends.
     pub(crate) fn postpone(&mut self, link: usize, until: Nanos, event: Event) {
         // Events keep the order in which they arrived.
@@ -88,8 +94,7 @@ impl Env {
         timeout: Nanos,
     ) {
         self.totals.operations += 1;
-        let at = self.request_arrival(now, call.client);
-        self.events.push(at, queue::client(call.client, 0), Event::Request { member, call, rpc, token, bytes });
+        self.send_from_client(now, call.client, Event::Request { member, call, rpc, token, bytes });
         self.events.push(now + timeout, queue::client(call.client, 3), Event::RequestTimeout { call });
     }
 

@@ -64,6 +64,12 @@ impl Recorder {
         }
     }
 
+    /// Adds the answer to a call to the timeline, or its timeout if `answer` is `None`.
+    pub(crate) fn note_end(&mut self, at: Nanos, CallId { client, call }: CallId, answer: Option<&Answer>) {
+        let text = || answer.map_or("gives up".into(), describe_answer);
+        self.note(at, || TimelineEvent::RequestEnded { client, call, text: text() });
+    }
+
     /// Adds a frame to the timeline, if frames are recorded.
     pub(crate) fn note_frame(&mut self, at: Nanos, what: impl FnOnce() -> TimelineEvent) {
         if self.timeline.as_ref().is_some_and(|timeline| timeline.with_frames) {

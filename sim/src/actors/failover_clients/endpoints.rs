@@ -15,9 +15,7 @@ use super::{Context, Flaw};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::member::CallId;
-use crate::env::recorder::describe_answer;
 use crate::env::situations::Situation;
-use crate::env::timeline::TimelineEvent;
 use crate::oracles::Violation;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::script::RequestKind;
@@ -157,7 +155,7 @@ impl Endpoints {
             }
         }
         let (client, answer) = (self.client, answer.unwrap_or(Err(CallError::Broken)));
-        env.recorder.note(*now, || TimelineEvent::RequestEnded { client, call, text: describe_answer(&answer) });
+        env.recorder.note_end(*now, CallId { client, call }, Some(&answer));
         if let ClientRequest::Op(id, op) = &request {
             oracles.history.record_end(env, *now, *id, op, Some(answer.clone()))?;
         }

@@ -13,7 +13,7 @@ use super::endpoints::{Attempt, Endpoints};
 use crate::devices::time::Nanos;
 use crate::devices::trace;
 use crate::env::Env;
-use crate::env::event::{Event, queue};
+use crate::env::event::Event;
 use crate::env::member::Subscription;
 use crate::oracles::watch::check_notifications;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
@@ -78,12 +78,8 @@ impl Watch {
             let (env, link) = (&mut *context.env, endpoints.client);
             let requests = vec![self.connection.connect(member, connection)];
             let subscription = Subscription { client: link - env.setup.clients, connection };
-            let at = env.request_arrival(now, link);
-            env.events.push(
-                at,
-                queue::client(link, 0),
-                Event::Subscribe { member, subscription, token: env.identity(now, link), requests },
-            );
+            let token = env.identity(now, link);
+            env.send_from_client(now, link, Event::Subscribe { member, subscription, token, requests });
             self.attempt = Some(attempt);
         }
     }
@@ -107,8 +103,7 @@ impl Watch {
         self.connection.connected = false;
         let link = endpoints.client;
         let subscription = Subscription { client: link - env.setup.clients, connection };
-        let at = env.request_arrival(now, link);
-        env.events.push(at, queue::client(link, 0), Event::Unsubscribe { member, subscription });
+        env.send_from_client(now, link, Event::Unsubscribe { member, subscription });
     }
 
     /// Handles a message and its size for flow control.

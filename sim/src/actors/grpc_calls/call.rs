@@ -20,8 +20,7 @@ use super::{Head, Input, Output};
 use crate::devices::time::Nanos;
 use crate::env::Env;
 use crate::env::event::Event;
-use crate::env::member::{Process, Subscription};
-use crate::env::recorder::describe_answer;
+use crate::env::member::{CallId, Process, Subscription};
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::Oracles;
 use crate::plan::call::{Answer, CallError, decode};
@@ -287,9 +286,7 @@ impl Call {
     }
 
     fn note_answer(&self, context: &mut Context<'_>, answer: &Answer) {
-        let ended =
-            || TimelineEvent::RequestEnded { client: self.head.client, call: self.id, text: describe_answer(answer) };
-        context.env.recorder.note(context.now, ended);
+        context.env.recorder.note_end(context.now, CallId { client: self.head.client, call: self.id }, Some(answer));
     }
 }
 

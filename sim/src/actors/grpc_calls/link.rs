@@ -12,7 +12,7 @@ use quorate_member::rpc::Rpc;
 use super::Head;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
-use crate::env::event::{Event, queue};
+use crate::env::event::Event;
 use crate::env::member::{CallId, Subscription};
 use crate::oracles::{Oracles, Violation};
 use crate::plan::call::Answer;
@@ -122,7 +122,6 @@ impl Link {
     }
 
     pub(super) fn send(&self, env: &mut Env, now: Nanos, event: Event) {
-        let at = env.request_arrival(now, self.number);
-        env.events.push(at, queue::client(self.number, 0), event);
+        env.send_from_client(now, self.number, event);
     }
 }

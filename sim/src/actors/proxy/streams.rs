@@ -321,8 +321,7 @@ pub(crate) fn close_upstream(env: &mut Env, now: Nanos, &MemberStream { member, 
 
 fn send_upstream(env: &mut Env, now: Nanos, subscription: Subscription, event: Event) {
     let link = env.link_of_watcher(subscription.client);
-    let at = env.request_arrival(now, link);
-    env.events.push(at, queue::client(link, 0), event);
+    env.send_from_client(now, link, event);
 }
 
 /// Returns the client's next request, if it has arrived and the proxy has asked for it.

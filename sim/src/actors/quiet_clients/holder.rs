@@ -11,8 +11,6 @@ use super::{KEY, draw_member, may_stay};
 use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::member::CallId;
-use crate::env::recorder::describe_answer;
-use crate::env::timeline::TimelineEvent;
 use crate::env::{Env, RunStage};
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::{Answer, CallError};
@@ -131,11 +129,7 @@ impl Holder {
         answer: Option<Answer>,
     ) -> Verdict {
         let Some(Pending { request, sent, .. }) = self.pending.take_if(|it| it.call == call) else { return Ok(()) };
-        env.recorder.note(now, || TimelineEvent::RequestEnded {
-            client,
-            call,
-            text: answer.as_ref().map_or("gives up".into(), describe_answer),
-        });
+        env.recorder.note_end(now, CallId { client, call }, answer.as_ref());
         if let ClientRequest::Op(id, op) = &request {
             oracles.history.record_end(env, now, *id, op, answer.clone())?;
         }

@@ -10,7 +10,7 @@ use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
-use crate::env::event::{Event, queue};
+use crate::env::event::Event;
 use crate::env::member::Subscription;
 use crate::oracles::watch::check_notifications;
 use crate::oracles::{Oracle, Oracles, Verdict};
@@ -70,7 +70,7 @@ impl QuietWatcher {
             self.start = self.watch.watcher.next;
             let requests = vec![self.watch.connect(member, self.watch.connection + 1)];
             let (subscription, token) = (self.subscription(env), env.identity(now, self.link));
-            self.send(env, now, Event::Subscribe { member, subscription, token, requests });
+            env.send_from_client(now, self.link, Event::Subscribe { member, subscription, token, requests });
         }
     }
 
@@ -127,12 +127,7 @@ impl QuietWatcher {
     fn close(&mut self, env: &mut Env, now: Nanos) {
         if std::mem::take(&mut self.watch.connected) {
             let subscription = self.subscription(env);
-            self.send(env, now, Event::Unsubscribe { member: self.watch.member, subscription });
+            env.send_from_client(now, self.link, Event::Unsubscribe { member: self.watch.member, subscription });
         }
-    }
-
-    fn send(&self, env: &mut Env, now: Nanos, event: Event) {
-        let at = env.request_arrival(now, self.link);
-        env.events.push(at, queue::client(self.link, 0), event);
     }
 }
