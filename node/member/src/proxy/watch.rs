@@ -36,8 +36,7 @@ use super::namespace::Namespace;
 use crate::budget;
 use crate::memory::Holdings;
 use crate::service::watch::WatchReply;
-use crate::status::{Code, Limit, Status};
-use crate::status::{Code, Status, is_go_string};
+use crate::status::{Code, Limit, Status, is_go_string};
 
 /// The watch ID of replies that concern a whole stream.
 const WHOLE_STREAM: i64 = -1;
