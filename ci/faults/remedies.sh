@@ -91,7 +91,7 @@ refuses 'Create \K\S+(?= if necessary)' "${user[@]}" quorate --data-dir closed/d
 mkdir "${remedy[0]}"
 serves "${refused[@]}"
 chmod -R u-w closed/data
-refuses 'Create \K\S+(?= if necessary, and give this user write access to everything)' "${refused[@]}"
+refuses 'Create \K\S+(?= if necessary, and make all files in it writable)' "${refused[@]}"
 chmod -R u+w "${remedy[0]}"
 serves "${refused[@]}"
 refuses 'In \K\S+(?=, use a port above 1023)' "${refused[@]}" --listen-metrics-urls http://127.0.0.1:81

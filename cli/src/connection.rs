@@ -23,7 +23,7 @@ use tonic::codegen::{Service, http};
 
 use crate::go;
 
-pub(crate) use self::error::{AddressError, ConnectError};
+pub(crate) use self::error::{AddressError, ConnectError, PrefaceFault};
 
 /// Sends calls over one connection. Clones share it.
 #[derive(Clone, Debug)]
@@ -52,12 +52,11 @@ impl Channel {
             ConnectError::Dial { address, error }
         })?;
         let (sender, greeting) = oneshot::channel();
-        let tls_error = Arc::new(OnceLock::new());
-        let socket =
-            Greeted { socket: socket.into_inner(), received: 0, greeting: Some(sender), tls_error: tls_error.clone() };
+        let fault = Arc::new(OnceLock::new());
+        let socket = Greeted { socket: socket.into_inner(), received: 0, greeting: Some(sender), fault: fault.clone() };
         let failed = |error: &(dyn std::error::Error + 'static)| ConnectError::Preface {
             reason: root_cause(error),
-            tls_error: tls_error.get().cloned(),
+            fault: fault.get().cloned(),
         };
         let (requests, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -131,8 +130,6 @@ pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
 /// The offset of the type in an HTTP/2 frame header, after three bytes of length.
 const TYPE: usize = 3;
 const SETTINGS: u8 = 4;
-/// The error for a server that answers in another protocol.
-pub(crate) const NOT_HTTP2: &str = "the first frame is not SETTINGS";
 
 /// A socket that signals when the start of the server's first frame has arrived.
 struct Greeted {
@@ -140,8 +137,8 @@ struct Greeted {
     /// The number of bytes received before the frame's type.
     received: usize,
     greeting: Option<oneshot::Sender<()>>,
-    /// The TLS error of a failed read. It is recorded here because h2 keeps only the text of an I/O error.
-    tls_error: Arc<OnceLock<HandshakeError>>,
+    /// The known cause of a failed read.
+    fault: Arc<OnceLock<PrefaceFault>>,
 }
 
 impl AsyncRead for Greeted {
@@ -149,14 +146,17 @@ impl AsyncRead for Greeted {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.socket).poll_read(cx, buffer)).inspect_err(|error| {
             if let Some(error) = HandshakeError::of(error) {
-                self.tls_error.get_or_init(|| error);
+                self.fault.get_or_init(|| PrefaceFault::Tls(error));
             }
         })?;
         if self.greeting.is_some() {
             let bytes = &buffer.filled()[before..];
             match bytes.get(TYPE - self.received) {
                 Some(&SETTINGS) => drop(self.greeting.take().map(|greeting| greeting.send(()))),
-                Some(_) => return Poll::Ready(Err(io::Error::other(NOT_HTTP2))),
+                Some(_) => {
+                    _ = self.fault.set(PrefaceFault::OtherProtocol);
+                    return Poll::Ready(Err(io::Error::other("the first frame is not SETTINGS")));
+                }
                 None => self.received += bytes.len(),
             }
         }

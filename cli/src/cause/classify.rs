@@ -8,7 +8,7 @@ use quorate_system::net::LookupError;
 use quorate_tls::{Alert, HandshakeError, Refusal};
 use tonic::{Code, Status};
 
-use crate::connection::{AddressError, ConnectError, NOT_HTTP2};
+use crate::connection::{AddressError, ConnectError, PrefaceFault};
 use crate::failure::find_source;
 
 /// Diagnoses a failed call.
@@ -28,7 +28,7 @@ pub(super) fn of_connection(error: &ConnectError) -> Option<Problem> {
         ConnectError::Address(_) => Some(Problem::InvalidAddress),
         ConnectError::TimedOut => Some(Problem::TimedOut),
         ConnectError::Dial { error, .. } => of_io(error),
-        ConnectError::Preface { reason, .. } if reason == NOT_HTTP2 => Some(Problem::NotClientPort),
+        ConnectError::Preface { fault: Some(PrefaceFault::OtherProtocol), .. } => Some(Problem::NotClientPort),
         ConnectError::Preface { .. } => of_alert(error.alert()?),
     }
 }
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn connection_errors_are_classified_by_type() {
         let tls = |error| dial(io::Error::other(error));
-        let tls_error = Some(HandshakeError::Alert(Alert::CertificateRequired));
+        let fault = Some(PrefaceFault::Tls(HandshakeError::Alert(Alert::CertificateRequired)));
         for (error, expected) in [
             (dial(io::ErrorKind::ConnectionRefused), Some(Problem::ConnectionRefused)),
             (dial(io::Error::other("connection refused")), None),
@@ -100,7 +100,7 @@ mod tests {
                 tls(HandshakeError::Refused(Refusal::Expired(Timestamp(0)))),
                 Some(Problem::CertificateExpired("1970-01-01T00:00:00Z".to_owned())),
             ),
-            (ConnectError::Preface { reason: String::new(), tls_error }, Some(Problem::ClientCertificateRequired)),
+            (ConnectError::Preface { reason: String::new(), fault }, Some(Problem::ClientCertificateRequired)),
         ] {
             assert_eq!(of_connection(&error), expected, "{error}");
         }

@@ -46,18 +46,10 @@ pub(crate) fn is_response_oversized(status: &Status) -> bool {
 
 /// Translates tonic's error for an oversized response into grpc-go's. Other errors are returned unchanged.
 pub(super) fn too_long(status: Status) -> Status {
-    let text = "Error, decoded message length too large: found ";
-    let sizes = status.message().strip_prefix(text).and_then(|rest| rest.split_once(" bytes, the limit is: "));
-    match sizes {
-        Some((found, limit)) => {
-            let limit = limit.trim_end_matches(" bytes");
-            let text = format!("grpc: received message larger than max ({found} vs. {limit})");
-            let mut translated = Status::resource_exhausted(text);
-            translated.metadata_mut().insert(OVERSIZED_RESPONSE, tonic::metadata::MetadataValue::from_static("true"));
-            translated
-        }
-        None => status,
-    }
+    let Some(text) = quorate_member::status::too_large_as_in_go(status.message()) else { return status };
+    let mut translated = Status::resource_exhausted(text);
+    translated.metadata_mut().insert(OVERSIZED_RESPONSE, tonic::metadata::MetadataValue::from_static("true"));
+    translated
 }
 
 macro_rules! calls {

@@ -147,7 +147,7 @@ async fn save_file(context: &Context, is_serializable: bool) -> Result<()> {
 fn failed(error: DownloadError) -> Failure {
     let failure = Failure::interrupted(&error);
     match error {
-        DownloadError::Call(status) => failure.because(status),
+        DownloadError::Call(status) | DownloadError::Unconfirmed(status) => failure.because(status),
         DownloadError::IsDirectory(_) => {
             failure.hint("Pass a file name, or add --every 1h to save hourly backups into this directory.".to_owned())
         }

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use quorate_doctor::kind;
 
-use crate::client::Client;
-use crate::client::{Config, address};
+use crate::client::{Client, Config, address};
 use crate::commands::contexts::{named_or_current, say};
 use crate::contexts::file::Settings;
 use crate::contexts::selection;

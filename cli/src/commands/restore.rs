@@ -203,7 +203,8 @@ fn refusal(status: Status) -> Failure {
              --await-restore, and repeat the command.",
         ),
         Code::DeadlineExceeded => Failure::error(format!("the cluster has not responded ({})", status.message()))
-            .and("A restore needs a quorum. If most members are lost, start empty ones with --await-restore."),
+            .and("A restore needs a quorum. If most members are lost, start empty ones with --await-restore.")
+            .because(status),
         Code::FailedPrecondition | Code::ResourceExhausted => Failure::refused(status.message()),
         _ => status.into(),
     }

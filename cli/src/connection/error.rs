@@ -35,8 +35,17 @@ pub enum ConnectError {
     /// The connection was established, but failed before the server's first HTTP/2 frame arrived.
     Preface {
         reason: String,
-        tls_error: Option<HandshakeError>,
+        fault: Option<PrefaceFault>,
     },
+}
+
+/// A known cause of [`ConnectError::Preface`]. The HTTP/2 library keeps only the text of the socket's error.
+#[derive(Clone, Debug)]
+pub enum PrefaceFault {
+    /// TLS has failed after the handshake.
+    Tls(HandshakeError),
+    /// The server's first bytes are not HTTP/2.
+    OtherProtocol,
 }
 
 impl ConnectError {
@@ -64,8 +73,8 @@ impl ConnectError {
     pub(crate) fn alert(&self) -> Option<Alert> {
         let tls_error = match self {
             Self::Dial { error, .. } => HandshakeError::of(error),
-            Self::Preface { tls_error, .. } => tls_error.clone(),
-            Self::Address(_) | Self::TimedOut => None,
+            Self::Preface { fault: Some(PrefaceFault::Tls(error)), .. } => Some(error.clone()),
+            Self::Preface { .. } | Self::Address(_) | Self::TimedOut => None,
         };
         if let Some(HandshakeError::Alert(alert)) = tls_error { Some(alert) } else { None }
     }

@@ -163,9 +163,12 @@ pub(super) async fn explain(context: &Context, failure: Failure) -> Failure {
             // A script has chosen how long it waits, so the diagnosis may at most double that time.
             let limit = config.command_timeout.filter(|_| !is_for_person).unwrap_or(Duration::MAX);
             let causes = diagnose(config, limit.min(DIAGNOSIS_TIMEOUT)).await;
-            let advice = describe(context, &causes, if is_for_person { NEXT_LINE } else { " " }).unwrap_or_else(|| {
-                format!("Raise --command-timeout, or run \"{} doctor\" to find the cause.", context.invocation())
-            });
+            // Some calls have a fixed timeout, such as those to the destination of `make-mirror`.
+            let has_flag = config.command_timeout == Some(context.args.duration("command-timeout"));
+            let raise =
+                || format!("Raise --command-timeout, or run \"{} doctor\" to find the cause.", context.invocation());
+            let advice = describe(context, &causes, if is_for_person { NEXT_LINE } else { " " });
+            let Some(advice) = advice.or_else(|| has_flag.then(raise)) else { return failure };
             match is_for_person {
                 true => failure.hint(advice),
                 false => failure.map_message(|message| format!("{}. {advice}", message.trim_end_matches('.'))),
@@ -309,7 +312,9 @@ async fn diagnose(config: &Config, limit: Duration) -> Vec<(String, Cause)> {
 /// Joins a sentence for each of the `causes` and one about the context, or returns `None` if there are no causes.
 fn describe(context: &Context, causes: &[(String, Cause)], separator: &str) -> Option<String> {
     let sentences = causes.iter().map(|(endpoint, cause)| escape::name(format!("{endpoint} {cause}.")));
-    (!causes.is_empty()).then(|| Vec::from_iter(sentences.chain(context.target.explain())).join(separator))
+    // The endpoints may be those of the mirror's destination, which no context describes.
+    let origin = context.target.explain().filter(|_| context.command.name != "make-mirror");
+    (!causes.is_empty()).then(|| Vec::from_iter(sentences.chain(origin)).join(separator))
 }
 
 /// The connection settings, or `None` if they are invalid or would require a password prompt.

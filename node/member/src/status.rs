@@ -10,7 +10,9 @@ use quorate_core::error::Error;
 
 pub use self::limit::Limit;
 pub(crate) use self::reason::{ACCESS_ENDED, BACKUP_DENIED, PROXY_SHORT_OF_MEMORY};
-pub use self::reason::{COMPACTED, PREFIX_QUOTA, Reason, SHORT_OF_MEMORY, UNREACHABLE, is_etcd_error, is_go_string};
+pub use self::reason::{
+    COMPACTED, PREFIX_QUOTA, Reason, SHORT_OF_MEMORY, UNREACHABLE, is_etcd_error, is_go_string, too_large_as_in_go,
+};
 
 /// A gRPC status code. The numbers are gRPC's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

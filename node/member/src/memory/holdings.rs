@@ -20,8 +20,7 @@ use quorate_core::Instant;
 use super::accounts::{Accounts, Connection, MODEST_BYTES};
 use super::{Counts, Kind, USABLE_PERCENT, percent, refusal, usable};
 use crate::budget::Client;
-use crate::status::Status;
-use crate::status::{PROXY_SHORT_OF_MEMORY, SHORT_OF_MEMORY};
+use crate::status::{PROXY_SHORT_OF_MEMORY, SHORT_OF_MEMORY, Status};
 
 /// With this share of the memory in use, anything new replaces a connection.
 const REPLACING_PERCENT: u64 = 93;
@@ -40,8 +39,6 @@ const CLOSED_HOLDER_PERCENT: u64 = 25;
 const CONNECTION_BYTES: u64 = 40 << 10;
 const STREAM_BYTES: u64 = 20 << 10;
 const WATCHER_BYTES: u64 = 512;
-/// A proxy's watcher needs a stream to a member, unless it can share one.
-const PROXIED_WATCHER_BYTES: u64 = WATCHER_BYTES + STREAM_BYTES;
 const CALL_BYTES: u64 = 4 << 10;
 /// The kernel's memory for a socket, which a measurement of the process does not include.
 const SOCKET_BYTES: u64 = 4 << 10;
@@ -64,7 +61,6 @@ struct State {
     accounts: Accounts,
     /// The start of the message of every refusal.
     shortage: &'static str,
-    watcher_bytes: u64,
     memory_bytes: u64,
     /// The memory that clients may hold, without the reserve.
     limit_bytes: u64,
@@ -95,27 +91,19 @@ impl Holdings {
     /// Creates the holdings of a member with `memory_bytes`.
     #[must_use]
     pub fn new(memory_bytes: u64) -> Self {
-        Self::with(memory_bytes, SHORT_OF_MEMORY, WATCHER_BYTES)
+        Self::with(memory_bytes, SHORT_OF_MEMORY)
     }
 
     /// Creates the holdings of a gRPC proxy with `memory_bytes`.
     #[must_use]
     pub fn of_proxy(memory_bytes: u64) -> Self {
-        Self::with(memory_bytes, PROXY_SHORT_OF_MEMORY, PROXIED_WATCHER_BYTES)
+        Self::with(memory_bytes, PROXY_SHORT_OF_MEMORY)
     }
 
-    fn with(memory_bytes: u64, shortage: &'static str, watcher_bytes: u64) -> Self {
+    fn with(memory_bytes: u64, shortage: &'static str) -> Self {
         let (accounts, limit_bytes) = (Accounts::default(), usable(memory_bytes));
-        let state = State {
-            accounts,
-            shortage,
-            watcher_bytes,
-            memory_bytes,
-            limit_bytes,
-            now: Instant(0),
-            overload: None,
-            sockets: 0,
-        };
+        let state =
+            State { accounts, shortage, memory_bytes, limit_bytes, now: Instant(0), overload: None, sockets: 0 };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -168,9 +156,12 @@ impl Holdings {
     /// # Errors
     /// The memory is used up, and this client is among the largest holders.
     pub fn add_watcher(&self, handle: &Client, key_bytes: usize) -> Result<Hold, Status> {
-        // A key keeps the buffer in which it has arrived.
-        let bytes = self.state().watcher_bytes + 3 * key_bytes as u64;
-        self.take(handle, Kind::Watcher, bytes)
+        self.take(handle, Kind::Watcher, watcher_bytes(key_bytes))
+    }
+
+    /// Like [`Holdings::add_watcher`], for a proxy's watcher that needs its own stream to a member.
+    pub(crate) fn add_unshared_watcher(&self, handle: &Client, key_bytes: usize) -> Result<Hold, Status> {
+        self.take(handle, Kind::Watcher, watcher_bytes(key_bytes) + STREAM_BYTES)
     }
 
     fn take(&self, handle: &Client, kind: Kind, bytes: u64) -> Result<Hold, Status> {
@@ -226,6 +217,11 @@ impl Holdings {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no holder panics")
     }
+}
+
+fn watcher_bytes(key_bytes: usize) -> u64 {
+    // A key keeps the buffer in which it has arrived.
+    WATCHER_BYTES + 3 * key_bytes as u64
 }
 
 impl State {

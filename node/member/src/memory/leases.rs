@@ -11,8 +11,7 @@ use quorate_core::store::View;
 
 use super::{Kind, Limits, refusal};
 use crate::budget::Client;
-use crate::status::SHORT_OF_MEMORY;
-use crate::status::Status;
+use crate::status::{SHORT_OF_MEMORY, Status};
 
 /// The memory of a lease without its keys.
 const LEASE_BYTES: u64 = 350;

@@ -12,8 +12,7 @@ use quorate_core::quota::{Group, HISTORY_FACTOR, Rule};
 use quorate_core::store::{GroupSize, Growth, View};
 
 use super::Method as _;
-use crate::status::PREFIX_QUOTA;
-use crate::status::{Limit, Status};
+use crate::status::{Limit, PREFIX_QUOTA, Status};
 
 /// Kubernetes writes a revision to this key before it compacts up to that revision, and skips the compaction if the write fails.
 pub(crate) const COMPACTOR_KEY: &str = "compact_rev_key";

@@ -1,5 +1,5 @@
 //! Recognizes the messages of failed calls. etcd's protocol distinguishes most errors only by their text, and this is
-//! the only place that reads those texts.
+//! the only place that reads the message of a gRPC status.
 
 use std::sync::LazyLock;
 
@@ -16,7 +16,7 @@ pub const COMPACTED: Error = Error::Compacted { oldest: Revision(0) };
 pub const UNREACHABLE: &str = "there is no connection available";
 /// The beginning of the message of every refusal for lack of memory.
 pub const SHORT_OF_MEMORY: &str = "this member is short of memory";
-/// The same for a refusal by the gRPC proxy.
+/// The beginning of the message with which the gRPC proxy refuses for lack of memory.
 pub(crate) const PROXY_SHORT_OF_MEMORY: &str = "this proxy is short of memory";
 /// The beginning of the message for a write that exceeds a prefix quota.
 pub const PREFIX_QUOTA: &str = "prefix quota exceeded";
@@ -53,6 +53,8 @@ pub enum Reason {
     Expired,
     /// An HTTP server without gRPC has responded.
     NotGrpc,
+    /// A proxy of another maker, such as a service mesh, reports a timeout or a missing route.
+    RelayTimeout,
     /// The message is not recognized.
     Other,
 }
@@ -72,6 +74,9 @@ impl Reason {
             _ if message.contains(SHORT_OF_MEMORY) || message.contains(PROXY_SHORT_OF_MEMORY) => Self::ShortOfMemory,
             _ if message.contains("message larger than max") => Self::MessageTooLarge,
             _ if message.contains("404 Not Found") || message.contains("HTTP status code 404") => Self::NotGrpc,
+            _ if ["timed out", "timeout", "unreachable", "No route"].iter().any(|it| message.contains(it)) => {
+                Self::RelayTimeout
+            }
             _ => Self::Other,
         }
     }
@@ -103,6 +108,14 @@ pub fn is_etcd_error(message: &str) -> bool {
 #[must_use]
 pub fn is_go_string(text: &str, code: Code) -> bool {
     text.starts_with(&Status::new(code, "").to_go_string())
+}
+
+/// Translates tonic's error for an oversized message into grpc-go's. tonic has no type for that error.
+#[must_use]
+pub fn too_large_as_in_go(message: &str) -> Option<String> {
+    let sizes = message.strip_prefix("Error, decoded message length too large: found ")?.strip_suffix(" bytes")?;
+    let (found, limit) = sizes.split_once(" bytes, the limit is: ")?;
+    Some(format!("grpc: received message larger than max ({found} vs. {limit})"))
 }
 
 fn find(is_match: impl Fn(&str) -> bool) -> Option<Error> {

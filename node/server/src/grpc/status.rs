@@ -4,17 +4,14 @@
 
 use std::error::Error;
 
-use quorate_member::status::{Code, Limit, Status};
+use quorate_member::status::{Code, Limit, Status, too_large_as_in_go};
 
 /// The prefix of prost's decoding errors.
 const UNREADABLE: &str = "failed to decode Protobuf message: ";
 
 /// etcd's status for a message that tonic could not read; `None` for every other status.
 pub(crate) fn transport_error(status: &tonic::Status) -> Option<Status> {
-    if let Some(sizes) = status.message().strip_prefix("Error, decoded message length too large: found ") {
-        let (found, limit) = sizes.split_once(" bytes, the limit is: ")?;
-        let limit = limit.strip_suffix(" bytes")?;
-        let text = format!("grpc: received message larger than max ({found} vs. {limit})");
+    if let Some(text) = too_large_as_in_go(status.message()) {
         return Some(Status::exhausted(Limit::RequestBytes, text));
     }
     if let Some(encoding) = status.message().strip_prefix("Content is compressed with `") {

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 
 use quorate_core::NodeId;
 use quorate_member::peer::{CLUSTER_MISMATCH, OTHER_MEMBER};
+use quorate_member::status::Reason;
 use quorate_system::net::{LookupError, is_out_of_files};
 use quorate_tls::HandshakeError;
 use tonic::{Code, Status};
@@ -54,6 +55,9 @@ impl DialError {
             Self::Connect(error) => of_causes(error),
             Self::Call(status) if status.code() == Code::FailedPrecondition => of_refusal(status.message()),
             Self::Call(status) if status.code() == Code::DeadlineExceeded => Failure::Timeout,
+            Self::Call(status) if status.source().is_none() && Reason::of(status.message()) == Reason::RelayTimeout => {
+                Failure::Timeout
+            }
             Self::Call(status) => of_causes(status),
             Self::Hello(HelloError::Cluster { .. }) => Failure::OtherCluster,
             Self::Hello(HelloError::Member { .. }) | Self::OtherMember(_) => Failure::OtherMember,
@@ -157,6 +161,12 @@ mod tests {
         let suggests_death = |errno: Errno| of_io(&errno.into()).suggests_death();
         assert_eq!([Errno::CONNREFUSED, Errno::CONNRESET].map(suggests_death), [true; 2]);
         assert_eq!([Errno::TIMEDOUT, Errno::HOSTUNREACH, Errno::MFILE, Errno::NFILE].map(suggests_death), [false; 4]);
+    }
+
+    #[test]
+    fn the_timeout_of_a_service_mesh_suggests_no_death() {
+        let kind = |reason| DialError::from(Status::unavailable(format!("upstream connect error: {reason}"))).kind();
+        assert_eq!(["connection timeout", "connection failure"].map(kind), [Failure::Timeout, Failure::Other]);
     }
 
     #[test]

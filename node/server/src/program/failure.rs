@@ -196,9 +196,7 @@ fn file_advice(config: &MemberConfig, error: &io::Error) -> Option<String> {
     };
     Some(match error.kind() {
         ErrorKind::PermissionDenied => {
-            format!(
-                "Create {paths} if necessary, and give this user write access to everything there. Or change {flags}."
-            )
+            format!("Create {paths} if necessary, and make all files in it writable for this user, or change {flags}.")
         }
         ErrorKind::ReadOnlyFilesystem => format!("Make the file system of {paths} writable, or change {flags}."),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => format!("Free some disk space for {paths}."),
@@ -247,7 +245,7 @@ mod tests {
         assert_eq!(cause, "cannot use the data directory");
         assert_eq!(
             advice,
-            "Create other if necessary, and give this user write access to everything there. Or change --data-dir."
+            "Create other if necessary, and make all files in it writable for this user, or change --data-dir."
         );
         let (_, advice) = explain(&["--data-dir=a", "--wal-dir=b"], BootError::Io(Errno::NOSPC.into()).into());
         assert_eq!(advice, "Free some disk space for a and b.");

@@ -54,7 +54,7 @@ pub const GRPC_PROXY: &[Group] = &[
             "The memory for replies that clients have not read, in bytes. Calls wait for their share. 0 means a quarter \
              of the cgroup's limit or of the machine's memory. The minimum is 1 MiB."),
         Flag::uint("memory-limit-bytes", "0",
-            "The memory from which the limits for connections, streams and watchers follow, in bytes. 0 means the \
+            "The memory limit in bytes, which sets the limits for connections, streams and watchers. 0 means the \
              cgroup's limit or the machine's memory. The minimum is 32 MiB."),
     ] },
     Group { title: "Discovery", flags: &[

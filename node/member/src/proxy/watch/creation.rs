@@ -12,7 +12,7 @@ use super::feed::Range;
 use super::timers::Timer;
 use super::{ClientId, Connect, NEVER, Output, Purpose, UpstreamId, WHOLE_STREAM, Watches, is_permanent, is_undecided};
 use crate::client::backoff;
-use crate::memory::Hold;
+use crate::memory::{Hold, Holdings};
 use crate::service::watch::WatchReply;
 use crate::status::{Limit, Status};
 
@@ -59,10 +59,13 @@ impl Watches {
     pub(super) fn begin_creation(&mut self, id: ClientId, request: pb::WatchCreateRequest, newest: i64) {
         self.last_probe += 1;
         let (number, token) = (self.last_probe, self.client(id).token.clone());
-        let admitted = self.config.holdings.add_watcher(&self.clients[&id].connection, request.encoded_len());
+        let range = Range::new(&self.config.namespace, &request, token);
+        let is_shared = request.start_revision == 0 && self.feeds_by_range.contains_key(&range);
+        let add = if is_shared { Holdings::add_watcher } else { Holdings::add_unshared_watcher };
+        let admitted = add(&self.config.holdings, &self.clients[&id].connection, request.encoded_len());
         let cancel_reason = admitted.as_ref().err().map(Status::to_go_string);
         let creation = Creation {
-            range: Range::new(&self.config.namespace, &request, token),
+            range,
             request,
             newest: newest.max(self.newest.revision),
             upstream: None,
