@@ -6,19 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use quorate_api::etcdserverpb::PutRequest;
-use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::quorate::quota::v1::SetQuotaRequest;
 use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
 use quorate_cli::failure::Failure;
 use quorate_core::rng::Rng;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
 
 use crate::Setup;
 use crate::cluster::Cluster;
+use crate::connection::Connection;
 use crate::deadline::{HANG_TIMEOUT, within};
-use crate::http2::Connection;
+use crate::http2;
 use crate::report::{Cell, DO_NOTHING, Op, Report, Sample, percentile};
 use crate::users::{self, User};
 use crate::watchers::Watchers;
@@ -103,7 +102,7 @@ pub(crate) async fn bench(flags: &Flags) -> Result<(), Failure> {
                 let cluster = Cluster::start(&flags.setup, binary, 1, &dir, &[]).await?;
                 fill(&cluster.endpoints(), flags.keys).await?;
                 sleep(Duration::from_secs(2)).await;
-                report.add_memory(server, cluster.rss_bytes());
+                report.add_memory(server, cluster.rss_bytes_max());
                 drop(cluster);
                 let _ = std::fs::remove_dir_all(&dir);
             }
@@ -152,14 +151,9 @@ pub(crate) fn value(rng: &mut Rng) -> Bytes {
     value.into()
 }
 
-async fn connect(endpoint: &str) -> Result<Channel, Failure> {
-    let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).map_err(|e| Failure::error(e.to_string()))?;
-    endpoint.timeout(HANG_TIMEOUT).connect().await.map_err(|e| Failure::bad_connection(e.to_string()))
-}
-
 /// Sets `count` quotas that a short run does not reach.
 async fn set_quotas(endpoint: &str, count: usize) -> Result<(), Failure> {
-    let mut client = QuotasClient::new(connect(endpoint).await?);
+    let mut client = QuotasClient::new(Connection::open(endpoint).await?.channel());
     for number in 0..count {
         let prefix = if number < 2 { "bench/".into() } else { format!("bench/{number:09}/").into() };
         let each = number % 2 == 1;
@@ -170,27 +164,17 @@ async fn set_quotas(endpoint: &str, count: usize) -> Result<(), Failure> {
 
 /// Writes keys 0 to `count`.
 async fn fill(endpoints: &[String], count: u64) -> Result<(), Failure> {
-    let mut channels = Vec::new();
-    for endpoint in endpoints {
-        channels.push(connect(endpoint).await?);
+    let (connections, mut tasks) = (Connection::open_all(endpoints, 1).await?, JoinSet::new());
+    for (first, connection) in (0..FILLERS as u64).zip(connections.into_iter().cycle()) {
+        tasks.spawn(async move {
+            let mut rng = Rng::new(first + 1);
+            for number in (first..count).step_by(FILLERS) {
+                connection.put(PutRequest { key: key(number), value: value(&mut rng), ..Default::default() }).await?;
+            }
+            Ok::<(), Failure>(())
+        });
     }
-    let tasks: Vec<_> = (0..FILLERS)
-        .map(|i| {
-            let mut client = KvClient::new(channels[i % channels.len()].clone());
-            tokio::spawn(async move {
-                let mut rng = Rng::new(i as u64 + 1);
-                for number in (i as u64..count).step_by(FILLERS) {
-                    let request = PutRequest { key: key(number), value: value(&mut rng), ..Default::default() };
-                    client.put(request).await?;
-                }
-                Ok::<(), Status>(())
-            })
-        })
-        .collect();
-    for task in tasks {
-        task.await.map_err(|e| Failure::error(e.to_string()))??;
-    }
-    Ok(())
+    tasks.join_all().await.into_iter().collect()
 }
 
 /// Lets `clients` repeat `op` for `time`, with one call at a time per client.
@@ -203,7 +187,7 @@ async fn measure(cluster: &Cluster, op: Op, clients: usize, time: Duration) -> R
     }
     let mut connected = Vec::new();
     for i in 0..connections(clients) {
-        connected.push((Connection::open(&endpoints[i % endpoints.len()]).await.map_err(lost)?, Vec::new()));
+        connected.push((http2::Connection::open(&endpoints[i % endpoints.len()]).await.map_err(lost)?, Vec::new()));
     }
     for client in 0..clients {
         let at = client % connected.len();
@@ -216,7 +200,7 @@ async fn measure(cluster: &Cluster, op: Op, clients: usize, time: Duration) -> R
         .collect();
     let (mut latencies, mut errors) = (Vec::new(), 0);
     for task in tasks {
-        let (mut taken, failed) = task.await.map_err(|e| Failure::error(e.to_string()))?.map_err(lost)?;
+        let (mut taken, failed) = task.await.map_err(Failure::error)?.map_err(lost)?;
         latencies.append(&mut taken);
         errors += failed;
     }

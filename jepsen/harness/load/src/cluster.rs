@@ -85,97 +85,79 @@ impl Cluster {
         Self::new(setup, binary, count, dir, more)?.started().await
     }
 
-    /// Starts a cluster like [`Cluster::start`], with mutual TLS on both ports. Members and clients share `identity`.
-    pub(crate) async fn start_with_tls(
-        setup: &Setup,
-        binary: &Path,
-        count: usize,
-        dir: &Path,
-        identity: &Identity,
-    ) -> Result<Cluster, Failure> {
-        let mut cluster = Self::new(setup, binary, count, dir, &[])?;
-        for server in cluster.servers.servers_mut() {
+    /// Starts the members with mutual TLS on both ports. Members and clients share `identity`.
+    pub(crate) async fn start_with_tls(mut self, identity: &Identity) -> Result<Cluster, Failure> {
+        for server in self.servers.servers_mut() {
             server.require_tls(Port::Client, identity);
             server.require_tls(Port::Peer, identity);
         }
         let Identity { file, ca_file } = identity.clone();
         let files = Files { cert: Some(file.clone()), key: Some(file), trusted_ca: Some(ca_file) };
         let connector = Connector::new(&files, Trust::Verified, Options::default());
-        cluster.tls = Some(connector.map_err(|error| Failure::error(error.to_string()))?);
-        cluster.started().await
+        self.tls = Some(connector.map_err(Failure::error)?);
+        self.started().await
     }
 
-    /// Starts a cluster like [`Cluster::start`], with one member on each of `hosts`.
-    pub(crate) async fn start_on_hosts(
-        setup: &Setup,
-        binary: &Path,
-        dir: &Path,
-        more: &[(&str, &str)],
-        hosts: Vec<Host>,
-    ) -> Result<Cluster, Failure> {
-        let mut cluster = Self::new(setup, binary, hosts.len(), dir, more)?;
-        let named = cluster.servers.servers_mut().zip(&hosts).filter(|(_, host)| host.names.is_some());
+    /// Starts one member on each of `hosts`.
+    pub(crate) async fn start_on_hosts(mut self, hosts: Vec<Host>) -> Result<Cluster, Failure> {
+        let named = self.servers.servers_mut().zip(&hosts).filter(|(_, host)| host.names.is_some());
         for (Server { member, .. }, _) in named {
             member.advertised_peer_url = member.peer_url.replace("127.0.0.1", &format!("{}.test", member.name));
             member.peer_url = member.peer_url.replace("127.0.0.1", "0.0.0.0");
         }
-        Cluster { hosts, ..cluster }.started().await
+        Cluster { hosts, ..self }.started().await
     }
 
-    /// Starts a cluster like [`Cluster::start`], whose members are `round_trip` apart.
-    pub(crate) async fn start_in_zones(
-        setup: &Setup,
-        binary: &Path,
-        count: usize,
-        dir: &Path,
-        round_trip: Duration,
-    ) -> Result<Cluster, Failure> {
-        let mut cluster = Self::new(setup, binary, count, dir, &[])?;
-        for server in cluster.servers.servers_mut() {
-            server.start_relay(move |_| round_trip / 2).map_err(failure)?;
+    /// Starts members that are `round_trip` apart.
+    pub(crate) async fn start_in_zones(mut self, round_trip: Duration) -> Result<Cluster, Failure> {
+        for server in self.servers.servers_mut() {
+            server.start_relay(move |_| round_trip / 2).map_err(Failure::error)?;
         }
-        cluster.started().await
+        self.started().await
     }
 
-    /// Starts a cluster like [`Cluster::start_in_zones`], but with member 0 at `far_round_trip` from all others. The
+    /// Starts the members like [`Cluster::start_in_zones`], but with member 0 at `far_round_trip` from all others. The
     /// `favourites` get a `--leader-priority`.
     pub(crate) async fn start_with_far_member(
-        setup: &Setup,
-        binary: &Path,
-        count: usize,
-        dir: &Path,
+        mut self,
         [round_trip, far_round_trip]: [Duration; 2],
         favourites: &[usize],
     ) -> Result<Cluster, Failure> {
-        let mut cluster = Self::new(setup, binary, count, dir, &[])?;
-        favourites.iter().for_each(|member| cluster.servers[*member].flags.push("--leader-priority=1".to_owned()));
+        favourites.iter().for_each(|member| self.servers[*member].flags.push("--leader-priority=1".to_owned()));
         let far_process = Arc::new(AtomicU32::new(0));
-        for member in 0..count {
+        for member in self.servers.numbers() {
             let far_process = Arc::clone(&far_process);
             let delay_of = move |stream: &TcpStream| {
                 let is_far = member == 0 || has_dialled(far_process.load(Ordering::SeqCst), stream);
                 if is_far { far_round_trip / 2 } else { round_trip / 2 }
             };
-            cluster.servers[member].start_relay(delay_of).map_err(failure)?;
+            self.servers[member].start_relay(delay_of).map_err(Failure::error)?;
         }
-        cluster.restart(0)?;
-        far_process.store(cluster.pids().next().unwrap_or(0), Ordering::SeqCst);
-        cluster.started().await
+        self.restart(0)?;
+        far_process.store(self.pids().next().unwrap_or(0), Ordering::SeqCst);
+        self.started().await
     }
 
     /// Starts `count` servers that [do nothing](crate::do_nothing).
     pub(crate) async fn start_doing_nothing(setup: &Setup, count: usize, dir: &Path) -> Result<Cluster, Failure> {
-        let binary = std::env::current_exe().map_err(|e| Failure::error(e.to_string()))?;
+        let binary = std::env::current_exe().map_err(Failure::error)?;
         let mut cluster = Self::new(setup, &binary, count, dir, &[])?;
         for Server { member, process, .. } in cluster.servers.servers_mut() {
-            process.start(Command::new(&binary).args(["do-nothing", member.client_address()])).map_err(failure)?;
+            let arguments = ["do-nothing", member.client_address()];
+            process.start(Command::new(&binary).args(arguments)).map_err(Failure::error)?;
         }
         cluster.started().await
     }
 
-    /// Prepares the members without starting them.
-    fn new(setup: &Setup, binary: &Path, count: usize, dir: &Path, more: &[(&str, &str)]) -> Result<Cluster, Failure> {
-        let mut servers = quorate_launcher::Cluster::new(dir, 0).map_err(failure)?;
+    /// Prepares the members of [`Cluster::start`] without starting them.
+    pub(crate) fn new(
+        setup: &Setup,
+        binary: &Path,
+        count: usize,
+        dir: &Path,
+        more: &[(&str, &str)],
+    ) -> Result<Cluster, Failure> {
+        let mut servers = quorate_launcher::Cluster::new(dir, 0).map_err(Failure::error)?;
         let address = |offset| match u16::try_from(usize::from(setup.port) + offset) {
             Ok(port) => Ok(format!("127.0.0.1:{port}")),
             Err(_) => Err(Failure::error(format!("--port is too high for {count} members"))),
@@ -209,12 +191,12 @@ impl Cluster {
     /// Starts a member that is down.
     pub(crate) fn restart(&mut self, member: usize) -> Result<(), Failure> {
         let mut command = self.hosts.get(member).unwrap_or(&Host::default()).command(&self.binary);
-        self.servers.start(member, &mut command).map(drop).map_err(failure)
+        self.servers.start(member, &mut command).map(drop).map_err(Failure::error)
     }
 
     /// Fails if a member has exited by itself.
     pub(crate) fn check_running(&mut self) -> Result<(), Failure> {
-        self.servers.check_running().map_err(failure)
+        self.servers.check_running().map_err(Failure::error)
     }
 
     /// Kills a member's process with SIGKILL.
@@ -224,12 +206,12 @@ impl Cluster {
 
     /// Sends a signal to a member's process.
     pub(crate) fn signal(&self, member: usize, signal: Signal) -> Result<(), Failure> {
-        self.servers[member].process.signal(signal).map_err(failure)
+        self.servers[member].process.signal(signal).map_err(Failure::error)
     }
 
     /// Sends SIGTERM to a member, and waits until it has exited. Fails if it crashes instead.
     pub(crate) async fn stop(&mut self, member: usize, limit: Duration) -> Result<(), Failure> {
-        let status = self.servers[member].process.shut_down(limit).await.map_err(failure)?;
+        let status = self.servers[member].process.shut_down(limit).await.map_err(Failure::error)?;
         if status.signal().is_some_and(|signal| signal != Signal::TERM.as_raw()) {
             return Err(Failure::error(format!("m{member} crashed after SIGTERM ({status})")));
         }
@@ -240,7 +222,7 @@ impl Cluster {
     pub(crate) async fn wait_until_serving(&mut self, member: usize, limit: Duration) -> Result<Duration, Failure> {
         let client = self.client(&[member], Duration::from_millis(500))?;
         let read = || client.range(RangeRequest { key: "health".into(), ..Default::default() });
-        self.servers[member].process.wait_until_ready(limit, read).await.map_err(failure)
+        self.servers[member].process.wait_until_ready(limit, read).await.map_err(Failure::error)
     }
 
     /// Flushes the page cache and waits until the servers are idle.
@@ -258,16 +240,17 @@ impl Cluster {
     }
 
     /// Returns the leader, according to the members that are up.
-    pub(crate) async fn leader(&self) -> Option<usize> {
+    pub(crate) async fn leader(&self) -> Result<usize, Failure> {
         let mut ids = Vec::new();
         let mut leader = 0;
         for member in self.servers.numbers() {
-            let client = self.client(&[member], Duration::from_millis(500)).ok()?;
+            let client = self.client(&[member], Duration::from_millis(500))?;
             let status = client.status(StatusRequest {}).await.unwrap_or_default();
             ids.push(status.header.map_or(0, |h| h.member_id));
             leader = if status.leader != 0 { status.leader } else { leader };
         }
-        ids.iter().position(|id| *id == leader && leader != 0)
+        let position = ids.iter().position(|id| *id == leader && leader != 0);
+        position.ok_or_else(|| Failure::error("the cluster has no leader"))
     }
 
     /// Returns a client of these members whose calls time out after `limit`.
@@ -285,7 +268,7 @@ impl Cluster {
             user: None,
             token: None,
         };
-        Client::create(config).map(Client::silent).map_err(|error| Failure::error(error.to_string()))
+        Client::create(config).map(Client::silent).map_err(Failure::error)
     }
 
     /// Returns each member's `host:port` for clients.
@@ -303,23 +286,14 @@ impl Cluster {
         self.servers.pids().map(cpu_micros).sum()
     }
 
-    /// Returns the total resident memory of the members.
-    pub(crate) fn rss_bytes(&self) -> u64 {
-        self.resident_bytes().sum()
-    }
-
     /// Returns the resident memory of the largest member.
     pub(crate) fn rss_bytes_max(&self) -> u64 {
-        self.resident_bytes().max().unwrap_or(0)
+        self.pids().filter_map(quorate_launcher::memory).map(|memory| memory.resident_bytes).max().unwrap_or(0)
     }
 
     /// Returns the highest resident memory that a running member has had since it started.
     pub(crate) fn peak_bytes_max(&self) -> u64 {
         self.servers.pids().filter_map(quorate_launcher::memory).map(|memory| memory.peak_bytes).max().unwrap_or(0)
-    }
-
-    fn resident_bytes(&self) -> impl Iterator<Item = u64> {
-        self.servers.pids().filter_map(quorate_launcher::memory).map(|memory| memory.resident_bytes)
     }
 }
 
@@ -338,8 +312,4 @@ impl Drop for Data {
 /// Returns the CPU time that a process has used so far in microseconds, or 0 if the process no longer exists.
 pub(crate) fn cpu_micros(pid: u32) -> u64 {
     quorate_launcher::cpu_time(pid).map_or(0, |time| time.as_micros() as u64)
-}
-
-pub(crate) fn failure(error: quorate_launcher::Error) -> Failure {
-    Failure::error(error.to_string())
 }

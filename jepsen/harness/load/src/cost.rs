@@ -2,7 +2,6 @@
 //! cost should follow the size of its answer, not the size of the store.
 
 mod calls;
-pub(crate) mod client;
 mod fixture;
 mod tools;
 mod watchers;
@@ -18,9 +17,9 @@ use procfs_core::process::Schedstat;
 use quorate_cli::failure::Failure;
 
 use self::calls::{Action, Row};
-use self::client::Client;
 use crate::Setup;
 use crate::cluster::{Cluster, cpu_micros};
+use crate::connection::Connection;
 
 /// A repeatable call is repeated for this long.
 const ROW_TIME: Duration = Duration::from_millis(150);
@@ -110,7 +109,7 @@ fn excess(changes_all: bool, small: &Cost, large: &Cost) -> &'static str {
 /// Measures the selected rows on a store of `keys` keys.
 async fn measure_all(flags: &Flags, binary: &Path, keys: u32, dir: &Path) -> Result<Vec<(Row, Cost)>, Failure> {
     let mut cluster = Cluster::start(&flags.setup, binary, 1, dir, &[("bcrypt-cost", "4")]).await?;
-    let mut client = Client::open(&cluster.endpoints()[0]).await?;
+    let mut client = Connection::open(&cluster.endpoints()[0]).await?;
     let revision = fixture::fill(&client, keys).await?;
     let (mut costs, mut needs_restart) = (Vec::new(), true);
     for row in calls::rows(keys, revision) {
@@ -124,7 +123,7 @@ async fn measure_all(flags: &Flags, binary: &Path, keys: u32, dir: &Path) -> Res
             cluster.kill(0);
             cluster.restart(0)?;
             cluster.wait_until_serving(0, Duration::from_secs(60)).await?;
-            client = Client::open(&cluster.endpoints()[0]).await?;
+            client = Connection::open(&cluster.endpoints()[0]).await?;
         }
         let caller = match row.user {
             Some(user) => fixture::log_in(&client, user).await?,
@@ -143,26 +142,43 @@ async fn measure_all(flags: &Flags, binary: &Path, keys: u32, dir: &Path) -> Res
     Ok(costs)
 }
 
-async fn measure(action: &Action, client: &Client, pid: u32) -> Result<Cost, Failure> {
-    let proc = |error: std::io::Error| Failure::error(format!("/proc/{pid}: {error}"));
-    let (resident, mut cpu) =
-        (quorate_launcher::reset_peak_memory(pid).map_err(proc)?, CpuTime::of(pid).map_err(proc)?);
+async fn measure(action: &Action, client: &Connection, pid: u32) -> Result<Cost, Failure> {
+    let (mut meter, exited) = (Meter::start(pid)?, || Failure::error("the server has exited"));
     let (answer_bytes, mut repeats) = (action.run(client).await?, 1);
     if let Action::Repeated(_) = action {
         // The first run has filled the caches.
         let begun = Instant::now();
-        (cpu, repeats) = (CpuTime::of(pid).map_err(proc)?, 0);
+        (meter.cpu, repeats) = (CpuTime::of(pid).map_err(|_| exited())?, 0);
         while begun.elapsed() < ROW_TIME && repeats < 200 {
             action.run(client).await?;
             repeats += 1;
         }
     }
-    let memory = quorate_launcher::memory(pid).ok_or_else(|| Failure::error("the server has exited"))?;
-    Ok(Cost {
-        cpu_seconds: CpuTime::of(pid).map_err(proc)?.seconds_since(&cpu) / f64::from(repeats),
-        memory_bytes: memory.peak_bytes.saturating_sub(resident) as f64,
-        answer_bytes: answer_bytes as f64,
-    })
+    let cost = meter.cost(answer_bytes as f64).ok_or_else(exited)?;
+    Ok(Cost { cpu_seconds: cost.cpu_seconds / f64::from(repeats), ..cost })
+}
+
+/// Measures a process from now on.
+struct Meter {
+    pid: u32,
+    cpu: CpuTime,
+    resident: u64,
+    began: Instant,
+}
+
+impl Meter {
+    fn start(pid: u32) -> Result<Self, Failure> {
+        let proc = |error: std::io::Error| Failure::error(format!("/proc/{pid}: {error}"));
+        let resident = quorate_launcher::reset_peak_memory(pid).map_err(proc)?;
+        Ok(Self { pid, cpu: CpuTime::of(pid).map_err(proc)?, resident, began: Instant::now() })
+    }
+
+    /// Returns the cost so far, unless the process has exited.
+    fn cost(&self, answer_bytes: f64) -> Option<Cost> {
+        let cpu_seconds = CpuTime::of(self.pid).ok()?.seconds_since(&self.cpu);
+        let memory_bytes = quorate_launcher::memory(self.pid)?.peak_bytes.saturating_sub(self.resident) as f64;
+        Some(Cost { cpu_seconds, memory_bytes, answer_bytes })
+    }
 }
 
 /// The CPU time that a process has used so far.

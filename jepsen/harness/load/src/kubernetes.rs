@@ -1,7 +1,6 @@
 //! Measures how many Kubernetes nodes a store supports. The output calls a supported number of nodes "carried".
 
 mod api_server;
-pub(crate) mod connection;
 mod control_plane;
 pub(crate) mod histogram;
 mod journal;
@@ -24,9 +23,9 @@ use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, Data, cpu_micros};
+use crate::connection::Connection;
 use crate::deadline::HANG_TIMEOUT;
 use crate::{Setup, until_interrupted};
-use connection::Connection;
 use control_plane::ControlPlane;
 use measurement::{Measurement, Usage, Verdict};
 use objects::{Kind, Objects, create};
@@ -203,7 +202,8 @@ impl Target<'_> {
             let progress = Progress::counting(self.flags.objects.into(), "objects");
             let begun = Instant::now();
             let bytes = Some(self.flags.object_bytes as usize);
-            create(&self.connections().await?, Kind::ConfigMap, 0..self.flags.objects, bytes, &progress).await?;
+            let connections = Connection::open_all(&self.endpoints, FILLERS).await?;
+            create(&connections, Kind::ConfigMap, 0..self.flags.objects, bytes, &progress).await?;
             progress.note(&format!("{}: {} objects in {:.1?}", self.server, self.flags.objects, begun.elapsed()));
         }
         if let Some(nodes) = self.flags.nodes {
@@ -241,7 +241,7 @@ impl Target<'_> {
     async fn trial(&self, objects: &Rc<RefCell<Objects>>, nodes: u32) -> Result<Measurement, Failure> {
         let load = self.flags.load(nodes);
         let progress = Progress::counting(0, "objects");
-        let connections = self.connections().await?;
+        let connections = Connection::open_all(&self.endpoints, FILLERS).await?;
         let mut grown = objects.take();
         if grown.grow(&connections, nodes, self.flags.pods_per_node, &progress).await? > 0 {
             // Let the servers settle, because a real cluster does not grow by thousands of nodes at once.
@@ -280,14 +280,6 @@ impl Target<'_> {
         if let Some(dir) = self.cluster.as_mut().and_then(|(_, data)| data.0.take()) {
             eprintln!("data and logs are in {}", dir.display());
         }
-    }
-
-    async fn connections(&self) -> Result<Vec<Connection>, Failure> {
-        let mut connections = Vec::new();
-        for endpoint in self.endpoints.iter().cycle().take(FILLERS.max(self.endpoints.len())) {
-            connections.push(Connection::open(endpoint).await?);
-        }
-        Ok(connections)
     }
 
     /// Returns the resource usage so far.

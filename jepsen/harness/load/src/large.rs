@@ -20,7 +20,7 @@ use tonic::Status;
 use self::sample::Sample;
 use crate::Setup;
 use crate::cluster::Cluster;
-use crate::kubernetes::connection::Connection;
+use crate::connection::Connection;
 use crate::kubernetes::histogram::Histogram;
 use crate::kubernetes::objects::{Kind, Values, create_from};
 
@@ -141,7 +141,7 @@ async fn measure(flags: &Flags, contents: &Contents, binary: &Path, members: usi
     let everyone: Vec<usize> = (0..members).collect();
     println!("{:16} {:>9} {:>9} {:>9} {:>9} {:>9}", "", "seconds", "median", "99 %", "longest", "memory");
 
-    let puts = Puts::open(flags, contents, cluster.endpoints()).await?;
+    let puts = Puts::open(flags, contents, &cluster.endpoints()).await?;
     let (measured, ()) = puts.during(async { Ok(()) }).await?;
     measured.print("empty", &cluster);
     puts.fill(contents.objects).await?;
@@ -192,7 +192,7 @@ async fn measure(flags: &Flags, contents: &Contents, binary: &Path, members: usi
     for &member in &everyone {
         cluster.wait_until_serving(member, STEP_TIMEOUT).await?;
     }
-    let puts = Puts::open(flags, contents, cluster.endpoints()).await?;
+    let puts = Puts::open(flags, contents, &cluster.endpoints()).await?;
     let (measured, ()) = puts.during(async { Ok(()) }).await?;
     measured.print("restarted", &cluster);
     let (bytes, mut peak_after) = (download.bytes, cluster.peak_bytes_max());
@@ -201,7 +201,7 @@ async fn measure(flags: &Flags, contents: &Contents, binary: &Path, members: usi
     if members > 2 && runs(Step::Follower) {
         let last = members - 1;
         cluster.kill(last);
-        let puts = Puts::open(flags, contents, cluster.endpoints()[..last].to_vec()).await?;
+        let puts = Puts::open(flags, contents, &cluster.endpoints()[..last]).await?;
         puts.fill(contents.objects / REWRITTEN).await?;
         cluster.restart(last)?;
         let (measured, taken) = puts.during(cluster.wait_until_serving(last, STEP_TIMEOUT)).await?;
@@ -278,11 +278,8 @@ struct Measured {
 }
 
 impl<'a> Puts<'a> {
-    async fn open(flags: &Flags, contents: &'a Contents, endpoints: Vec<String>) -> Result<Self, Failure> {
-        let mut connections = Vec::new();
-        for endpoint in endpoints.iter().cycle().take(CONNECTIONS.max(endpoints.len())) {
-            connections.push(Connection::open(endpoint).await?);
-        }
+    async fn open(flags: &Flags, contents: &'a Contents, endpoints: &[String]) -> Result<Self, Failure> {
+        let connections = Connection::open_all(endpoints, CONNECTIONS).await?;
         let time = Duration::from_secs(flags.seconds.max(1));
         Ok(Self { connections, contents, rate: flags.rate, time })
     }
@@ -329,7 +326,7 @@ impl<'a> Puts<'a> {
 
 /// Returns the latency of a finished put.
 fn taken(put: Result<Result<Duration, Status>, JoinError>) -> Result<Duration, Failure> {
-    Ok(put.map_err(|error| Failure::error(error.to_string()))??)
+    Ok(put.map_err(Failure::error)??)
 }
 
 impl Measured {

@@ -5,6 +5,7 @@
 mod bench;
 mod cluster;
 mod comparison;
+mod connection;
 mod cost;
 mod deadline;
 mod do_nothing;
@@ -14,6 +15,7 @@ mod large;
 mod neighbours;
 mod production;
 mod report;
+mod requests;
 mod soak;
 mod users;
 mod watchers;
@@ -91,12 +93,11 @@ async fn until_interrupted(work: impl Future<Output = Result<(), Failure>>) -> R
 fn main() -> ExitCode {
     let command = Arguments::parse().command;
     let runtime = match command {
-        // Use a single thread, because the servers under test need the other cores.
-        Command::Kubernetes(_) | Command::Large(_) => Builder::new_current_thread().enable_all().build(),
-        Command::Neighbours(_) | Command::Production(_) | Command::Soak(_) | Command::Zones(_) => {
-            Builder::new_current_thread().enable_all().build()
+        Command::Bench(_) | Command::Cost(_) | Command::DoNothing(_) => {
+            Builder::new_multi_thread().worker_threads(2).enable_all().build()
         }
-        _ => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
+        // Use a single thread, because the servers under test need the other cores.
+        _ => Builder::new_current_thread().enable_all().build(),
     };
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(async {
@@ -112,7 +113,7 @@ fn main() -> ExitCode {
                 Command::DoNothing(flags) => do_nothing::do_nothing(flags).await,
             }
         }),
-        Err(error) => Err(Failure::error(error.to_string())),
+        Err(error) => Err(Failure::error(error)),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -108,7 +108,7 @@ async fn measure(flags: &Flags, server: &Server, members: usize, neighbour: Neig
     neighbour.prepare(&endpoints[0], flags.delete_keys).await?;
     let term = catch_up(&mut cluster).await?;
     // Both clients use the leader, because it has the most work and is the member that renews leases.
-    let leader = &endpoints[cluster.leader().await.ok_or_else(|| Failure::error("the cluster has no leader"))?];
+    let leader = &endpoints[cluster.leader().await?];
 
     let resident_before: Result<Vec<_>, _> = cluster.pids().map(quorate_launcher::reset_peak_memory).collect();
     let resident_before =

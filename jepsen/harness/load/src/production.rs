@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::unix::pipe;
 
 use crate::Setup;
-use crate::cluster::{Cluster, Data, failure};
+use crate::cluster::{Cluster, Data};
 use crate::comparison::{Binaries, Server, grouped, table, turns};
 use crate::deadline::{HANG_TIMEOUT, bounded, within};
 use crate::kubernetes::measurement::ms;
@@ -136,8 +136,9 @@ pub(crate) async fn production(flags: &Flags) -> Result<(), Failure> {
             let dir = flags.setup.dir.join(format!("production-{members}-{run}-{index}"));
             let _data = Data(Some(dir.clone()));
             let identity =
-                Authority::new(&dir).and_then(|ca| ca.issue("shared", None, &["127.0.0.1"])).map_err(failure)?;
-            let cluster = Cluster::start_with_tls(&flags.setup, &server.binary, members, &dir, &identity).await?;
+                Authority::new(&dir).and_then(|ca| ca.issue("shared", None, &["127.0.0.1"])).map_err(Failure::error)?;
+            let cluster = Cluster::new(&flags.setup, &server.binary, members, &dir, &[])?;
+            let cluster = cluster.start_with_tls(&identity).await?;
             for &workload in workloads.clone() {
                 let sample = measure(flags, &cluster, &identity, workload).await;
                 let sample = sample.map_err(|e| Failure::error(format!("{}: {e}", flags.go_client.display())))?;

@@ -150,7 +150,7 @@ async fn run(flags: &Flags, members: usize, dir: &Path) -> Result<(), Failure> {
         cgroup: groups.get(member).map(|group| group.path().to_owned()),
     };
     let hosts = (0..members).map(host).collect();
-    let mut cluster = Cluster::start_on_hosts(&flags.setup, &flags.quorate, dir, &more, hosts).await?;
+    let mut cluster = Cluster::new(&flags.setup, &flags.quorate, members, dir, &more)?.start_on_hosts(hosts).await?;
     let outcome = test(flags, &mut cluster, &disks, &groups, network).await;
     if outcome.is_err() {
         sleep(EXIT_DELAY).await;

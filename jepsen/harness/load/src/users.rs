@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_api::etcdserverpb::request_op::Request;
-use quorate_api::etcdserverpb::response_op::Response;
-use quorate_api::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
+use quorate_api::etcdserverpb::{PutRequest, RangeRequest, TxnResponse};
 use quorate_core::rng::Rng;
 use tokio::time::{Instant, sleep};
 
 use crate::bench::{KEYS, key, value};
 use crate::http2::{Connection, Received};
 use crate::report::Op;
+use crate::requests::{found, guarded};
 
 /// One user.
 #[derive(Debug)]
@@ -49,18 +49,8 @@ impl User {
             Op::SerializableGet => connection.call(number, "/etcdserverpb.KV/Range", &range(any, true)),
             Op::Txn => {
                 let put = PutRequest { key: self.own.clone(), value: value(&mut self.rng), ..Default::default() };
-                let guard = Compare {
-                    result: CompareResult::Equal.into(),
-                    target: CompareTarget::Mod.into(),
-                    key: self.own.clone(),
-                    range_end: Bytes::new(),
-                    target_union: Some(TargetUnion::ModRevision(self.revision)),
-                };
-                let request = TxnRequest {
-                    compare: vec![guard],
-                    success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
-                    failure: vec![RequestOp { request: Some(Request::RequestRange(range(self.own.clone(), false))) }],
-                };
+                let expected = TargetUnion::ModRevision(self.revision);
+                let request = guarded(self.own.clone(), CompareTarget::Mod, expected, Request::RequestPut(put));
                 connection.call(number, "/etcdserverpb.KV/Txn", &request);
             }
         }
@@ -72,7 +62,7 @@ impl User {
             let answer = TxnResponse::decode(answer).expect("the server answers a transaction with a TxnResponse");
             self.revision = match answer.succeeded {
                 true => answer.header.map_or(0, |h| h.revision),
-                false => found_revision(&answer).unwrap_or(0),
+                false => found(answer).map_or(0, |kv| kv.mod_revision),
             };
         }
     }
@@ -115,12 +105,4 @@ pub(crate) async fn run(mut connection: Connection, mut users: Vec<User>, end: I
         }
     }
     Ok((latencies, errors))
-}
-
-/// Returns the mod revision that a txn read after its guard failed.
-fn found_revision(response: &TxnResponse) -> Option<i64> {
-    match response.responses.first()?.response.as_ref()? {
-        Response::ResponseRange(range) => Some(range.kvs.first()?.mod_revision),
-        _ => None,
-    }
 }

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
-use quorate_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use quorate_api::etcdserverpb::WatchCreateRequest;
 use tokio::task::JoinSet;
 
 use crate::deadline::bounded;
 use crate::http2::{Connection, Received};
+use crate::requests::watch;
 
 const WATCHERS: usize = 200;
 const CONNECTIONS: usize = 8;
@@ -34,8 +34,7 @@ impl Watchers {
             let mut connection = Connection::open(&endpoints[i % endpoints.len()]).await?;
             for number in 0..WATCHERS / CONNECTIONS {
                 let (key, range_end) = (Bytes::from_static(b"bench/"), Bytes::from_static(b"bench0"));
-                let create = WatchCreateRequest { key, range_end, ..Default::default() };
-                let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+                let request = watch(WatchCreateRequest { key, range_end, ..Default::default() });
                 connection.open_stream(number, "/etcdserverpb.Watch/Watch", &request);
             }
             let (mut received, mut created) = (Vec::new(), 0);

@@ -108,7 +108,7 @@ pub(crate) async fn zones(flags: &Flags) -> Result<(), Failure> {
                 let _data = Data(Some(dir.clone()));
                 let mut cluster = match rows {
                     [Row::FarLeader] => start_under_far_leader(flags, server, members, &dir).await?,
-                    _ => Cluster::start_in_zones(setup, &server.binary, members, &dir, round_trip).await?,
+                    _ => Cluster::new(setup, &server.binary, members, &dir, &[])?.start_in_zones(round_trip).await?,
                 };
                 for &row in rows {
                     let times =
@@ -138,10 +138,10 @@ async fn start_under_far_leader(
 ) -> Result<Cluster, Failure> {
     let round_trips = [flags.rtt_ms, flags.far_rtt_ms].map(|ms| Duration::from_millis(ms.into()));
     let favourites = Vec::from_iter(main_region(members).filter(|_| !server.is_etcd));
-    let cluster =
-        Cluster::start_with_far_member(&flags.setup, &server.binary, members, dir, round_trips, &favourites).await?;
+    let cluster = Cluster::new(&flags.setup, &server.binary, members, dir, &[])?;
+    let cluster = cluster.start_with_far_member(round_trips, &favourites).await?;
     let target_id = cluster.client(&[0], TIMEOUT)?.status(StatusRequest {}).await?.header.unwrap_or_default().member_id;
-    let leader = cluster.leader().await.ok_or_else(|| Failure::error("the cluster has no leader"))?;
+    let leader = cluster.leader().await?;
     cluster.client(&[leader], TIMEOUT)?.move_leader(MoveLeaderRequest { target_id }).await?;
     sleep(FAR_REIGN).await;
     Ok(cluster)
@@ -205,7 +205,7 @@ async fn load<F: Future<Output = bool> + 'static>(
 
 /// Sends `signal` to the leader, and returns the time until a put through a follower succeeds. Then restarts that leader.
 async fn fail_leader(cluster: &mut Cluster, signal: Signal) -> Result<Option<Duration>, Failure> {
-    let leader = cluster.leader().await.ok_or_else(|| Failure::error("the cluster has no leader"))?;
+    let leader = cluster.leader().await?;
     let endpoints = cluster.endpoints();
     let follower = SharedConnection::open(&endpoints[(leader + 1) % endpoints.len()]).await?;
     // A write restarts the election timers, so the pause is as long as in a busy cluster.

@@ -7,9 +7,10 @@ use quorate_api::v3electionpb::{CampaignRequest, LeaderRequest};
 use quorate_api::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::Status;
 
-use super::client::{Call, Client};
-use super::fixture::{self, BIG_LEASE, KEYS_PER_ITEM, key, op, put, under};
+use super::fixture::{self, BIG_LEASE, KEYS_PER_ITEM, key, put, under};
 use super::watchers;
+use crate::connection::{Call, Connection};
+use crate::requests::{op, watch};
 
 /// One row of the table.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ pub(super) enum Action {
 
 impl Action {
     /// Runs the action once, and returns the size of its responses.
-    pub(super) async fn run(&self, client: &Client) -> Result<usize, Status> {
+    pub(super) async fn run(&self, client: &Connection) -> Result<usize, Status> {
         match self {
             Self::Repeated(calls) => {
                 let mut bytes = 0;
@@ -192,17 +193,14 @@ fn auth(keys: u32) -> Vec<Row> {
 
 /// Watches, locks and elections.
 fn coordination(keys: u32) -> Vec<Row> {
-    let watch = {
-        let pb::RangeRequest { key, range_end, .. } = under("k");
-        let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
-        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
-    };
+    let pb::RangeRequest { key, range_end, .. } = under("k");
+    let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
     let lock = Call::new("Lock/Lock", LockRequest { name: "free".into(), lease: 1 });
     let unlock = Call::new("Lock/Unlock", UnlockRequest { key: "free/1".into() });
     let campaign = Call::new("Election/Campaign", CampaignRequest { name: "own".into(), lease: 1, value: "v".into() });
     let election = || LeaderRequest { name: "election".into() };
     vec![
-        row("Watch, create", "Watch/Watch", watch),
+        row("Watch, create", "Watch/Watch", watch(create)),
         growing("Watch, N / 10 watchers resume after N / 10 events", Action::Resume(keys / 10)),
         growing("Watch, replay of N events", Action::Replay(keys)),
         growing("Watch, N / 10 progress requests for as many watchers", Action::Progress(keys / 10)),

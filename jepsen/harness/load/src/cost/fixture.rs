@@ -9,7 +9,8 @@ use quorate_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::client::{Call, Client};
+use crate::connection::{Call, Connection};
+use crate::requests::batch;
 
 /// The store has one lease, user, role and election candidate per this many keys.
 pub(super) const KEYS_PER_ITEM: u32 = 20;
@@ -29,10 +30,6 @@ pub(super) fn under(prefix: &str) -> pb::RangeRequest {
 
 pub(super) fn put(key: Bytes, lease: i64) -> pb::PutRequest {
     pb::PutRequest { key, value: Bytes::from_static(&[b'v'; 100]), lease, ..Default::default() }
-}
-
-pub(super) fn op(request: pb::request_op::Request) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
 }
 
 pub(super) fn grant(id: i64) -> Call {
@@ -70,7 +67,7 @@ pub(super) fn authenticate(name: &str) -> Call {
 
 /// Fills the store with `keys` keys under each of `k/`, `d/` and `p/`, and with the other items. Returns a revision at
 /// which all of them exist.
-pub(super) async fn fill(client: &Client, keys: u32) -> Result<i64, Status> {
+pub(super) async fn fill(client: &Connection, keys: u32) -> Result<i64, Status> {
     let items = 1..=keys / KEYS_PER_ITEM;
     run_all(client, items.clone().map(i64::from).chain([BIG_LEASE]).map(grant)).await?;
     for (prefix, lease) in [("k", BIG_LEASE), ("d", 0), ("p", 0)] {
@@ -95,22 +92,21 @@ pub(super) async fn fill(client: &Client, keys: u32) -> Result<i64, Status> {
 }
 
 /// Puts this many `keys` under `prefix/`.
-pub(super) async fn put_all(client: &Client, prefix: &str, keys: u32, lease: i64) -> Result<(), Status> {
+pub(super) async fn put_all(client: &Connection, prefix: &str, keys: u32, lease: i64) -> Result<(), Status> {
     let txns = (0..keys).step_by(100).map(|first| {
         let puts = (first..keys.min(first + 100)).map(|number| put(key(prefix, number), lease));
-        let success = puts.map(|put| op(pb::request_op::Request::RequestPut(put))).collect();
-        Call::new("KV/Txn", pb::TxnRequest { success, ..Default::default() })
+        Call::new("KV/Txn", batch(puts))
     });
     run_all(client, txns).await
 }
 
-pub(super) async fn revision_of_put(client: &Client, key: &'static str) -> Result<i64, Status> {
+pub(super) async fn revision_of_put(client: &Connection, key: &'static str) -> Result<i64, Status> {
     let response: pb::PutResponse = client.ask(&Call::new("KV/Put", put(key.into(), 0))).await?;
     Ok(response.header.unwrap_or_default().revision)
 }
 
 /// Runs `calls`, up to 64 at a time.
-pub(super) async fn run_all(client: &Client, calls: impl Iterator<Item = Call>) -> Result<(), Status> {
+pub(super) async fn run_all(client: &Connection, calls: impl Iterator<Item = Call>) -> Result<(), Status> {
     let mut running = JoinSet::new();
     for call in calls {
         if running.len() == 64 {
@@ -128,22 +124,22 @@ async fn join_next(running: &mut JoinSet<Result<usize, Status>>) -> Result<Optio
 }
 
 /// Enables authentication, and returns a client of `user`.
-pub(super) async fn log_in(client: &Client, user: &str) -> Result<Client, Status> {
+pub(super) async fn log_in(client: &Connection, user: &str) -> Result<Connection, Status> {
     client.run(&Call::new("Auth/AuthEnable", pb::AuthEnableRequest {})).await?;
     client_of(client, user).await
 }
 
-pub(super) async fn disable_auth(client: &Client) -> Result<(), Status> {
+pub(super) async fn disable_auth(client: &Connection) -> Result<(), Status> {
     client_of(client, "root").await?.run(&Call::new("Auth/AuthDisable", pb::AuthDisableRequest {})).await.map(drop)
 }
 
-async fn client_of(client: &Client, name: &str) -> Result<Client, Status> {
+async fn client_of(client: &Connection, name: &str) -> Result<Connection, Status> {
     let response: pb::AuthenticateResponse = client.ask(&authenticate(name)).await?;
     Ok(client.with_token(&response.token))
 }
 
 /// Lets `waiters` clients queue up for one lock, and then take it in turn. Returns the size of their responses.
-pub(super) async fn contend(client: &Client, waiters: u32) -> Result<usize, Status> {
+pub(super) async fn contend(client: &Connection, waiters: u32) -> Result<usize, Status> {
     let lock = |lease| Call::new("Lock/Lock", LockRequest { name: "lock".into(), lease });
     let unlock = |held: LockResponse| Call::new("Lock/Unlock", UnlockRequest { key: held.key });
     let held = client.ask(&lock(BIG_LEASE)).await?;

@@ -7,15 +7,15 @@ mod proxy;
 use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_cli::failure::Failure;
 use quorate_launcher::relay::Relay;
 use quorate_launcher::{Process, free_address, programs};
 
-use super::client::Client;
-use super::{Cost, CpuTime, Flags, excess, fixture};
-use crate::cluster::{Cluster, failure};
+use super::{Cost, Flags, Meter, excess, fixture};
+use crate::cluster::Cluster;
+use crate::connection::Connection;
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// A row is marked if it takes the time of more round trips than these, plus one per [`ITEMS_PER_ROUND_TRIP`].
@@ -41,28 +41,10 @@ struct Sample {
     took: Duration,
 }
 
-/// Measures a process from now on.
-struct Meter {
-    pid: u32,
-    cpu: CpuTime,
-    resident: u64,
-    began: Instant,
-}
-
 impl Meter {
-    fn start(pid: u32) -> Result<Self, Failure> {
-        let (resident, cpu) = (quorate_launcher::reset_peak_memory(pid).map_err(io)?, CpuTime::of(pid).map_err(io)?);
-        Ok(Self { pid, cpu, resident, began: Instant::now() })
-    }
-
-    /// Returns the cost so far, unless the process has exited.
+    /// Returns the row for the work so far, unless the process has exited.
     fn sample(&self, name: &str, items: u32) -> Option<Sample> {
-        let cost = Cost {
-            cpu_seconds: CpuTime::of(self.pid).ok()?.seconds_since(&self.cpu),
-            memory_bytes: quorate_launcher::memory(self.pid)?.peak_bytes.saturating_sub(self.resident) as f64,
-            answer_bytes: f64::from(items),
-        };
-        Some(Sample { name: name.to_owned(), items, cost, took: self.began.elapsed() })
+        Some(Sample { name: name.to_owned(), items, cost: self.cost(items.into())?, took: self.began.elapsed() })
     }
 }
 
@@ -94,9 +76,9 @@ pub(super) async fn print(flags: &Flags, programs: Programs<'_>) -> Result<(), F
 
 async fn measure_all(flags: &Flags, programs: Programs<'_>, keys: u32, dir: &Path) -> Result<Vec<Sample>, Failure> {
     let cluster = Cluster::start(&flags.setup, programs.quorate, 1, dir, &[]).await?;
-    let (member, distant) = (cluster.endpoints().remove(0), free_address().map_err(failure)?);
-    let _relay = Relay::start(&distant, &member, |_| ROUND_TRIP / 2).map_err(io)?;
-    let client = Client::open(&member).await?;
+    let (member, distant) = (cluster.endpoints().remove(0), free_address().map_err(Failure::error)?);
+    let _relay = Relay::start(&distant, &member, |_| ROUND_TRIP / 2).map_err(Failure::error)?;
+    let client = Connection::open(&member).await?;
     let mut samples = proxy::measure(programs.quorate, &distant, &client, keys, dir).await?;
 
     let first = fixture::revision_of_put(&client, "last").await?;
@@ -116,7 +98,7 @@ async fn measure_all(flags: &Flags, programs: Programs<'_>, keys: u32, dir: &Pat
 
     for (object, history) in histories::all(keys) {
         let file = dir.join("history.edn");
-        fs::write(&file, history).map_err(io)?;
+        fs::write(&file, history).map_err(Failure::error)?;
         let name = format!("check N calls of five clients on {object}");
         samples.push(run(&name, keys, programs.checker, &["check".as_ref(), file.as_os_str()], dir).await?);
     }
@@ -132,16 +114,12 @@ async fn run(
     dir: &Path,
 ) -> Result<Sample, Failure> {
     let mut process = Process::new(name, dir.join("command.log")).without_stdout();
-    let pid = process.start(programs::command(program).args(words)).map_err(failure)?;
+    let pid = process.start(programs::command(program).args(words)).map_err(Failure::error)?;
     let (meter, mut last) = (Meter::start(pid)?, None);
     while process.is_running() && meter.began.elapsed() < COMMAND_TIMEOUT {
         last = meter.sample(name, items).or(last);
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    let has_succeeded = process.wait_timeout(Duration::ZERO).map_err(failure)?.success();
+    let has_succeeded = process.wait_timeout(Duration::ZERO).map_err(Failure::error)?.success();
     last.filter(|_| has_succeeded).ok_or_else(|| Failure::error(format!("{name}: {}", process.log_tail())))
-}
-
-fn io(error: std::io::Error) -> Failure {
-    Failure::error(error.to_string())
 }

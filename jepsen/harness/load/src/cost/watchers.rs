@@ -7,12 +7,12 @@ use quorate_api::etcdserverpb::watch_request::RequestUnion::{self, CreateRequest
 use tonic::Status;
 use tonic::codegen::tokio_stream;
 
-use super::client::Client;
 use super::fixture::{put_all, revision_of_put, under};
+use crate::connection::Connection;
 use crate::deadline::bounded;
 
 /// Puts `count` keys, and then lets as many watchers of another key start before them. Returns the size of the responses.
-pub(super) async fn resume(client: &Client, count: u32) -> Result<usize, Status> {
+pub(super) async fn resume(client: &Connection, count: u32) -> Result<usize, Status> {
     let start_revision = revision_of_put(client, "last").await?;
     put_all(client, "busy", count, 0).await?;
     revision_of_put(client, "quiet").await?;
@@ -23,14 +23,14 @@ pub(super) async fn resume(client: &Client, count: u32) -> Result<usize, Status>
 }
 
 /// Replays the first `events` of the keys under `d/`. Returns the size of the responses.
-pub(super) async fn replay(client: &Client, events: u32) -> Result<usize, Status> {
+pub(super) async fn replay(client: &Connection, events: u32) -> Result<usize, Status> {
     let pb::RangeRequest { key, range_end, .. } = under("d");
     let create = pb::WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
     receive(client, vec![CreateRequest(create)], events, |response| response.events.len()).await
 }
 
 /// Creates `count` watchers on one stream, and requests its progress as often. Returns the size of the responses.
-pub(super) async fn request_progress(client: &Client, count: u32) -> Result<usize, Status> {
+pub(super) async fn request_progress(client: &Connection, count: u32) -> Result<usize, Status> {
     let create = CreateRequest(pb::WatchCreateRequest { key: "absent".into(), ..Default::default() });
     let requests = [create, ProgressRequest(pb::WatchProgressRequest {})].map(|it| vec![it; count as usize]);
     receive(client, requests.concat(), count, |response| usize::from(!response.created)).await
@@ -38,7 +38,7 @@ pub(super) async fn request_progress(client: &Client, count: u32) -> Result<usiz
 
 /// Sends `requests` on one stream, and waits until the sum of `count` for its responses has reached `wanted`.
 async fn receive(
-    client: &Client,
+    client: &Connection,
     requests: Vec<RequestUnion>,
     wanted: u32,
     count: fn(&pb::WatchResponse) -> usize,

@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_api::etcdserverpb::request_op::Request;
-use quorate_api::etcdserverpb::response_op::Response;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
-    WatchProgressRequest, WatchRequest, WatchResponse,
+    DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse,
 };
-use quorate_api::mvccpb::KeyValue;
 use quorate_cli::failure::Failure;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
@@ -19,6 +17,7 @@ use tonic::{Code, Status};
 
 use super::objects::{Compaction, Kind};
 use crate::http2::shared::{Requests, Responses, SharedConnection};
+use crate::requests::{self, found, guarded};
 
 /// Objects in one page of a list. (client-go's pager)
 const PAGE: i64 = 500;
@@ -46,32 +45,15 @@ impl Write {
     /// reads it.
     fn request(&self, lease: i64) -> TxnRequest {
         let key = self.kind.key(self.number);
-        let guard = Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: key.clone(),
-            range_end: Bytes::new(),
-            target_union: Some(TargetUnion::ModRevision(self.revision)),
-        };
         let write = match self.value.clone() {
             Some(value) => Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..Default::default() }),
             None => Request::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() }),
         };
-        let read = (self.revision > 0).then(|| Request::RequestRange(RangeRequest { key, ..Default::default() }));
-        let operations = |request| vec![RequestOp { request: Some(request) }];
-        TxnRequest {
-            compare: vec![guard],
-            success: operations(write),
-            failure: read.map(operations).unwrap_or_default(),
+        let mut txn = guarded(key, CompareTarget::Mod, TargetUnion::ModRevision(self.revision), write);
+        if self.revision == 0 {
+            txn.failure.clear();
         }
-    }
-}
-
-/// The object that a txn has read because its guard failed.
-fn found(response: TxnResponse) -> Option<KeyValue> {
-    match response.responses.into_iter().next()?.response? {
-        Response::ResponseRange(range) => range.kvs.into_iter().next(),
-        _ => None,
+        txn
     }
 }
 
@@ -91,7 +73,7 @@ async fn watch_kind(
         ..Default::default()
     };
     let (requests, mut responses) = connection.watch();
-    requests.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    requests.send(&requests::watch(create));
     match responses.message().await? {
         Some(response) if response.created && !response.canceled => Ok((requests, responses)),
         Some(response) => Err(Status::aborted(response.cancel_reason)),
@@ -225,20 +207,8 @@ impl ApiServer {
     /// Compacts up to the revision that was the newest at the previous compaction, unless another API server does so.
     pub(crate) async fn compact(&self, Compaction { version, revision }: Compaction) -> Result<Compaction, Status> {
         let key = Bytes::from_static(b"compact_rev_key");
-        let guard = Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Version.into(),
-            key: key.clone(),
-            range_end: Bytes::new(),
-            target_union: Some(TargetUnion::Version(version)),
-        };
         let put = PutRequest { key: key.clone(), value: revision.to_string().into(), ..Default::default() };
-        let operation = |request| vec![RequestOp { request: Some(request) }];
-        let request = TxnRequest {
-            compare: vec![guard],
-            success: operation(Request::RequestPut(put)),
-            failure: operation(Request::RequestRange(RangeRequest { key, ..Default::default() })),
-        };
+        let request = guarded(key, CompareTarget::Version, TargetUnion::Version(version), Request::RequestPut(put));
         let response = self.connections[0].txn(&request).await?;
         let newest = response.header.unwrap_or_default().revision;
         if !response.succeeded {

@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
 use super::api_server::{ApiServer, Write};
-use super::connection::Connection;
 use super::measurement::{Measurement, ms};
 use super::objects::{Kind, Objects, Pod, Values};
 use super::schedule::{Action, Load, Schedule};
+use crate::connection::Connection;
 use crate::http2::shared::Responses;
 
 /// The interval between checks of whether the servers keep up.

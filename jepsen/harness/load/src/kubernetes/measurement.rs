@@ -57,7 +57,7 @@ impl fmt::Display for Verdict {
 }
 
 /// The measurements of one trial. Times are relative to its start.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Measurement {
     /// The limit on write latency and on watch lag.
     limit: Duration,
@@ -88,24 +88,7 @@ pub(crate) struct Measurement {
 impl Measurement {
     /// Starts a measurement with `watches` for each kind, which start after `revision`.
     pub(crate) fn new(limit: Duration, watches: usize, revision: i64) -> Self {
-        Self {
-            limit,
-            writes: Histogram::default(),
-            slow: 0,
-            begun: 0,
-            unanswered: BTreeSet::new(),
-            conflicts: 0,
-            failures: BTreeMap::new(),
-            journals: vec![Journal::new(watches, revision); Kind::ALL.len()],
-            behind: Histogram::default(),
-            reads: Histogram::default(),
-            lists: Histogram::default(),
-            objects_listed: 0,
-            compactions: 0,
-            faults: Vec::new(),
-            late: Histogram::default(),
-            usage: Usage::default(),
-        }
+        Self { limit, journals: vec![Journal::new(watches, revision); Kind::ALL.len()], ..Self::default() }
     }
 
     /// Records the start of a write that was due at `due`.

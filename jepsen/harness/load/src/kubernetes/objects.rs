@@ -5,8 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::etcdserverpb::request_op::Request;
-use quorate_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest, TxnResponse};
+use quorate_api::etcdserverpb::{PutRequest, TxnRequest, TxnResponse};
 use quorate_cli::failure::Failure;
 use quorate_cli::progress::Progress;
 use quorate_core::rng::Rng;
@@ -14,7 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::connection::Connection;
+use crate::connection::Connection;
+use crate::requests::batch;
 
 /// The limits on one txn: operations (etcd: max-txn-ops), and bytes with a margin (etcd: max-request-bytes).
 const TXN_OPERATIONS: usize = 128;
@@ -224,21 +224,19 @@ pub(crate) async fn create_from(
     let (mut txns, mut sent, mut created) = (0, 0, 0);
     loop {
         while rest.peek().is_some() && running.len() < 2 * connections.len() {
-            let (mut success, mut bytes) = (Vec::new(), 0);
-            while success.len() < TXN_OPERATIONS
+            let (mut puts, mut bytes) = (Vec::new(), 0);
+            while puts.len() < TXN_OPERATIONS
                 && let Some((key, value)) = rest.next_if(|(_, value)| bytes == 0 || bytes + value.len() <= TXN_BYTES)
             {
                 bytes += value.len();
-                let put = PutRequest { key, value, ..Default::default() };
-                success.push(RequestOp { request: Some(Request::RequestPut(put)) });
+                puts.push(PutRequest { key, value, ..Default::default() });
             }
-            let (connection, first, count) = (connections[txns % connections.len()].clone(), sent, success.len());
+            let (connection, first, count) = (connections[txns % connections.len()].clone(), sent, puts.len());
             (txns, sent) = (txns + 1, sent + count);
-            let request = TxnRequest { success, ..Default::default() };
-            running.spawn(async move { (first, count, insist(&connection, request).await) });
+            running.spawn(async move { (first, count, insist(&connection, batch(puts)).await) });
         }
         let Some(done) = running.join_next().await else { break };
-        let (first, count, response) = done.map_err(|error| Failure::error(error.to_string()))?;
+        let (first, count, response) = done.map_err(Failure::error)?;
         let revision = response?.header.unwrap_or_default().revision;
         revisions[first..first + count].fill(revision);
         created += count as u64;

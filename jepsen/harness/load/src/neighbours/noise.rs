@@ -2,28 +2,26 @@
 
 use std::cell::Cell;
 use std::io;
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
 use prost::Message as _;
-use quorate_api::etcdserverpb::request_op::Request;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchRequest,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, WatchCreateRequest,
 };
 use quorate_cli::failure::Failure;
+use quorate_cli::progress::Progress;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{RECOVERY_TIMEOUT, http1};
 use crate::comparison::grouped;
+use crate::connection::Connection;
 use crate::http2::{self, shared::SharedConnection};
-use crate::kubernetes::connection::Connection;
-use crate::kubernetes::objects::Values;
+use crate::kubernetes::objects::{Values, create_from};
+use crate::requests;
 
 /// The range of the neighbours' keys, and a request for that range in JSON, which encodes keys in base64.
 pub(crate) const PREFIX: &str = "noisy/";
@@ -137,22 +135,11 @@ fn key(number: u32) -> Bytes {
 
 /// Writes keys in ascending order, which is the fastest order for etcd.
 async fn fill(endpoint: &str, keys: u32, value_bytes: usize) -> Result<(), Failure> {
-    const TXN_OPERATIONS: u32 = 128;
-    const CONCURRENT_TXNS: usize = 32;
-    let (connection, mut values) = (Connection::open(endpoint).await?, Values::new(value_bytes));
-    let mut txn = |numbers: Range<u32>| {
-        let put = |number| RequestOp { request: Some(Request::RequestPut(put(number, values.take(value_bytes)))) };
-        TxnRequest { success: numbers.map(put).collect(), ..Default::default() }
-    };
-    let (mut running, mut firsts) = (JoinSet::new(), (0..keys).step_by(TXN_OPERATIONS as usize));
-    loop {
-        for first in firsts.by_ref().take(CONCURRENT_TXNS - running.len()) {
-            let (connection, request) = (connection.clone(), txn(first..keys.min(first + TXN_OPERATIONS)));
-            running.spawn(async move { connection.txn(request).await });
-        }
-        let Some(done) = running.join_next().await else { return Ok(()) };
-        done.map_err(|error| Failure::error(error.to_string()))??;
-    }
+    /// `create_from` keeps two txns in flight for each clone of the connection.
+    const CLONES: usize = 16;
+    let (connections, mut values) = (vec![Connection::open(endpoint).await?; CLONES], Values::new(value_bytes));
+    let object = |number| (key(number), values.take(value_bytes));
+    create_from(&connections, 0..keys, object, &Progress::counting(0, "keys")).await.map(drop)
 }
 
 /// Lets each client make one call after another, until `time` has passed or `calls_max` calls have succeeded. `call`
@@ -220,7 +207,7 @@ async fn small_puts(endpoint: &str, time: Duration) -> Result<Work, Failure> {
 }
 
 async fn large_puts(endpoint: &str, time: Duration) -> Result<Work, Failure> {
-    let clients = Connection::open_all(endpoint, CONNECTIONS).await?.into_iter().cycle().take(LARGE_CLIENTS);
+    let clients = Connection::open_all(&[endpoint], CONNECTIONS).await?.into_iter().cycle().take(LARGE_CLIENTS);
     let value = Values::new(LARGE_BYTES).take(LARGE_BYTES);
     let call = async move |connection: &Connection, number| connection.put(put(number, value.clone())).await.is_ok();
     Ok(repeat(clients, time, LARGE_PUTS_MAX, call).await)
@@ -243,8 +230,8 @@ async fn unread(endpoint: &str, time: Duration) -> Result<Work, Failure> {
     let writer = Connection::open(endpoint).await?;
     let stall = async {
         let mut watch = http2::Connection::open(endpoint).await?;
-        let create = RequestUnion::CreateRequest(WatchCreateRequest { key: key(watched), ..Default::default() });
-        watch.open_stream(0, "/etcdserverpb.Watch/Watch", &WatchRequest { request_union: Some(create) });
+        let create = WatchCreateRequest { key: key(watched), ..Default::default() };
+        watch.open_stream(0, "/etcdserverpb.Watch/Watch", &requests::watch(create));
         watch.receive(&mut Vec::new()).await?;
         let mut reads = http2::Connection::open(endpoint).await?;
         for number in 0..UNREAD_READS {

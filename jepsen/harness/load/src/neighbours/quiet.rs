@@ -44,7 +44,7 @@ impl QuietClient {
         let (result, observed) = oneshot::channel();
         let endpoint = endpoint.to_owned();
         let thread = std::thread::Builder::new().name("quiet".into()).spawn(move || {
-            let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| Failure::error(e.to_string()));
+            let runtime = Builder::new_current_thread().enable_all().build().map_err(Failure::error);
             let _ = result.send(runtime.and_then(|it| LocalSet::new().block_on(&it, run(&endpoint, started, stopped))));
         });
         thread.map_err(|error| Failure::error(format!("cannot start the quiet client: {error}")))?;

@@ -4,7 +4,6 @@ use std::any::Any;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::etcdserverpb::{LeaseGrantRequest, PutRequest, WatchCreateRequest, WatchRequest};
 use quorate_cli::failure::Failure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -16,8 +15,9 @@ use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use super::broken;
 use super::store::CALL_TIMEOUT;
 use crate::cluster::Cluster;
-use crate::cost::client::{Call, Client};
+use crate::connection::{Call, Connection};
 use crate::deadline::bounded;
+use crate::requests;
 
 /// A leak ends after this time, even if the member has the memory for more.
 const LEAK_TIME_MAX: Duration = Duration::from_secs(60);
@@ -35,8 +35,7 @@ enum Leak {
 }
 
 fn watch(key_bytes: usize) -> WatchRequest {
-    let create = WatchCreateRequest { key: vec![b'~'; key_bytes].into(), ..Default::default() };
-    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    requests::watch(WatchCreateRequest { key: vec![b'~'; key_bytes].into(), ..Default::default() })
 }
 
 /// Runs each leak on `member`, and keeps it for a part of `duration`. An older connection and a new one must work meanwhile.
@@ -45,7 +44,7 @@ pub(super) async fn run(cluster: &Cluster, member: usize, duration: Duration) ->
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).map_err(broken)?;
     let (endpoint, put) =
         (cluster.endpoints().remove(member), PutRequest { key: "probe".into(), ..Default::default() });
-    let bystander = Client::open(&endpoint).await?;
+    let bystander = Connection::open(&endpoint).await?;
     for leak in [Leak::Connections, Leak::Streams, Leak::Watchers, Leak::Leases] {
         let count_max = match leak {
             Leak::Connections => CONNECTIONS_MAX.min(files.unwrap_or(u64::MAX) / 2),
@@ -74,14 +73,14 @@ impl Leak {
         open: &mut Vec<Box<dyn Any>>,
         mut continues: impl FnMut() -> bool,
     ) -> Result<(), Failure> {
-        let (client, call) = (Client::open(endpoint).await?, Call::new("Watch/Watch", watch(20)));
+        let (client, call) = (Connection::open(endpoint).await?, Call::new("Watch/Watch", watch(20)));
         let (creates, requests) = mpsc::channel(1);
         let mut replies =
             bounded(WatchClient::new(client.channel()).watch(ReceiverStream::new(requests))).await?.into_inner();
         let leak = async {
             while continues() {
                 match self {
-                    Self::Connections => open.push(Box::new(Client::open(endpoint).await?.start(&call).await?)),
+                    Self::Connections => open.push(Box::new(Connection::open(endpoint).await?.start(&call).await?)),
                     Self::Streams => open.push(Box::new(client.start(&call).await?)),
                     Self::Watchers => {
                         creates.send(watch(8_000)).await.map_err(|_| Status::unavailable("the stream has ended"))?;

@@ -5,10 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::etcdserverpb::request_op::Request;
-use quorate_api::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use quorate_api::etcdserverpb::{CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use quorate_cli::client::Client;
 use quorate_cli::failure::Failure;
 use tokio::time::{Instant, sleep_until};
@@ -16,6 +13,7 @@ use tonic::Status;
 
 use crate::cluster::{Cluster, cpu_micros};
 use crate::kubernetes::objects::Values;
+use crate::requests::batch;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const VALUE_BYTES_MAX: usize = 1_000_000;
@@ -112,8 +110,7 @@ impl Store {
         self.pace().await;
         let put = |number| PutRequest { key: area.key(number), value: self.values.take(bytes), ..Default::default() };
         let puts: Vec<_> = keys.map(put).collect();
-        let success = puts.iter().map(|put| RequestOp { request: Some(Request::RequestPut(put.clone())) }).collect();
-        let response = self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
+        let response = self.client.txn(TxnRequest { compare, ..batch(puts.clone()) }).await?;
         if !response.succeeded {
             return Err(Status::data_loss("a comparison with acknowledged data failed"));
         }

@@ -9,7 +9,7 @@ use quorate_cli::failure::Failure;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cost::client::{Call, Client};
+use crate::connection::{Call, Connection};
 
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -68,7 +68,7 @@ async fn call_until(is_over: &AtomicBool, endpoint: &str, limit: Duration) -> Re
         Call::new("KV/Put", PutRequest { key: "witness".into(), ..Default::default() }),
         Call::new("KV/Range", RangeRequest { key: "witness".into(), ..Default::default() }),
     ];
-    let (client, mut longest) = (Client::open(endpoint).await?, Duration::ZERO);
+    let (client, mut longest) = (Connection::open(endpoint).await?, Duration::ZERO);
     for call in calls.iter().cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
         let began = Instant::now();
         timeout(limit, client.run(call)).await.map_err(|_| Failure::error(format!("no reply within {limit:?}")))??;

@@ -6,10 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use quorate_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
-use quorate_api::etcdserverpb::{
-    Compare, DeleteRangeRequest, RangeRequest, SnapshotRequest, WatchCreateRequest, WatchRequest,
-};
+use quorate_api::etcdserverpb::{Compare, DeleteRangeRequest, RangeRequest, SnapshotRequest, WatchCreateRequest};
 use quorate_cli::failure::Failure;
 use quorate_core::rng::Rng;
 use tokio::task::LocalSet;
@@ -20,10 +17,11 @@ use super::probes::Probes;
 use super::store::{Area, CALL_TIMEOUT, Store, VALUE_BYTES_MAX};
 use super::{Flags, MIB};
 use crate::cluster::Cluster;
-use crate::cost::client::{Call, Client};
+use crate::connection::{Call, Connection};
 use crate::deadline::bounded;
 use crate::http2;
 use crate::neighbours::noise::{self, Neighbour};
+use crate::requests;
 
 const ALL: Range<u64> = 0..u64::MAX;
 const HOT_KEYS: Range<u64> = 0..50;
@@ -220,7 +218,7 @@ impl<'a> Workload<'a> {
 
     async fn backup(&self) -> Result<(), Failure> {
         let call = Call::new("Maintenance/Snapshot", SnapshotRequest {});
-        let (bytes, values) = (Client::open(&self.endpoint).await?.run(&call).await?, self.store.value_bytes());
+        let (bytes, values) = (Connection::open(&self.endpoint).await?.run(&call).await?, self.store.value_bytes());
         if bytes < values {
             return Err(Failure::error(format!("a backup has only {bytes} bytes for {values} bytes of values")));
         }
@@ -331,9 +329,8 @@ async fn open_readers(endpoint: &str) -> io::Result<[http2::Connection; 3]> {
     backup.call(0, "/etcdserverpb.Maintenance/Snapshot", &SnapshotRequest {});
     backup.receive(&mut Vec::new()).await?;
     let RangeRequest { key, range_end, .. } = Area::Rewritten.list();
-    let create =
-        RequestUnion::CreateRequest(WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() });
-    watch.open_stream(0, "/etcdserverpb.Watch/Watch", &WatchRequest { request_union: Some(create) });
+    let create = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
+    watch.open_stream(0, "/etcdserverpb.Watch/Watch", &requests::watch(create));
     watch.receive(&mut Vec::new()).await?;
     list.call(0, "/etcdserverpb.KV/Range", &Area::Rewritten.list());
     list.flush().await?;

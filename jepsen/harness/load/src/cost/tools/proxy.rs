@@ -11,10 +11,10 @@ use quorate_launcher::{Process, free_address, programs};
 use tonic::codegen::tokio_stream;
 
 use super::{Meter, Sample};
-use crate::cluster::failure;
-use crate::cost::client::{Call, Client};
+use crate::connection::{Call, Connection};
 use crate::cost::fixture::{self, key};
 use crate::deadline::bounded;
+use crate::requests;
 
 /// The proxy has one cached key, watcher and lease per this many keys. With the default sizes, its cache is nearly full.
 const KEYS_PER_ITEM: u32 = 50;
@@ -26,17 +26,17 @@ const IDLE_TIME: Duration = Duration::from_secs(4);
 pub(super) async fn measure(
     binary: &Path,
     endpoint: &str,
-    member: &Client,
+    member: &Connection,
     keys: u32,
     dir: &Path,
 ) -> Result<Vec<Sample>, Failure> {
-    let (address, items) = (free_address().map_err(failure)?, keys / KEYS_PER_ITEM);
+    let (address, items) = (free_address().map_err(Failure::error)?, keys / KEYS_PER_ITEM);
     let mut process = Process::new("grpc-proxy", dir.join("proxy.log"));
     let words = ["grpc-proxy", "start", "--endpoints", endpoint, "--listen-addr", &address];
-    let pid = process.start(programs::command(binary).args(words)).map_err(failure)?;
+    let pid = process.start(programs::command(binary).args(words)).map_err(Failure::error)?;
     let listens = || tokio::net::TcpStream::connect(&address);
-    process.wait_until_ready(Duration::from_secs(60), listens).await.map_err(failure)?;
-    let (proxy, mut samples) = (Client::open(&address).await?, Vec::new());
+    process.wait_until_ready(Duration::from_secs(60), listens).await.map_err(Failure::error)?;
+    let (proxy, mut samples) = (Connection::open(&address).await?, Vec::new());
 
     let read = |number| pb::RangeRequest { key: key("cached", number), serializable: true, ..Default::default() };
     fixture::run_all(&proxy, (0..items).map(|number| Call::new("KV/Range", read(number)))).await?;
@@ -52,10 +52,7 @@ pub(super) async fn measure(
     while bounded(replies.message()).await?.is_some() {}
     samples.push(meter.sample("grpc-proxy: renew N/50 leases on one stream", items));
 
-    let create = |number| {
-        let create = pb::WatchCreateRequest { key: key("watched", number), ..Default::default() };
-        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
-    };
+    let create = |number| requests::watch(pb::WatchCreateRequest { key: key("watched", number), ..Default::default() });
     let (meter, requests) = (Meter::start(pid)?, Vec::from_iter((0..items).map(create)));
     let mut watch = WatchClient::new(proxy.channel());
     let mut replies = bounded(watch.watch(tokio_stream::iter(requests))).await?.into_inner();

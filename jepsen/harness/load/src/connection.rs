@@ -1,10 +1,12 @@
-//! A gRPC client for encoded messages, so that calls of every method fit in one table.
+//! A general-purpose gRPC connection, for calls that do not suit [the minimal client](crate::http2).
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_api::encoded::Encoded;
+use quorate_api::etcdserverpb::kv_client::KvClient;
+use quorate_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quorate_cli::connection::{Channel, Pings};
 use quorate_cli::failure::Failure;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -12,7 +14,7 @@ use tonic::{Request, Status, Streaming};
 
 use crate::deadline::bounded;
 
-/// A method and its only request.
+/// A method and its only request. The request is encoded, so that calls of every method fit in one table.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     path: String,
@@ -33,12 +35,12 @@ impl Call {
 
 /// A connection to a server. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Client {
+pub(crate) struct Connection {
     channel: Channel,
     token: Option<MetadataValue<Ascii>>,
 }
 
-impl Client {
+impl Connection {
     /// Connects to `host:port`.
     pub(crate) async fn open(endpoint: &str) -> Result<Self, Failure> {
         let url = format!("http://{endpoint}").parse().map_err(|e| Failure::bad_args(format!("{endpoint}: {e}")))?;
@@ -49,11 +51,20 @@ impl Client {
         Ok(Self { channel, token: None })
     }
 
+    /// Opens `count` connections to the `endpoints` in turn, and at least one to each.
+    pub(crate) async fn open_all(endpoints: &[impl AsRef<str>], count: usize) -> Result<Vec<Self>, Failure> {
+        let mut connections = Vec::new();
+        for endpoint in endpoints.iter().cycle().take(count.max(endpoints.len())) {
+            connections.push(Self::open(endpoint.as_ref()).await?);
+        }
+        Ok(connections)
+    }
+
     pub(crate) fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
-    /// Returns a client that sends `token` with its calls.
+    /// Returns a clone that sends `token` with its calls.
     pub(crate) fn with_token(&self, token: &str) -> Self {
         Self { channel: self.channel.clone(), token: token.parse().ok() }
     }
@@ -90,5 +101,34 @@ impl Client {
         }
         let path = call.path.parse().expect("the name of a method is a valid path");
         Ok(bounded(grpc.server_streaming(request, path, Encoded)).await?.into_inner())
+    }
+
+    pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        Ok(bounded(self.kv().txn(request)).await?.into_inner())
+    }
+
+    pub(crate) async fn put(&self, request: PutRequest) -> Result<(), Status> {
+        bounded(self.kv().put(request)).await.map(drop)
+    }
+
+    pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        Ok(bounded(self.kv().range(request)).await?.into_inner())
+    }
+
+    /// Returns the current revision.
+    pub(crate) async fn revision(&self) -> Result<i64, Status> {
+        let request = RangeRequest { key: "/registry".into(), limit: 1, ..Default::default() };
+        Ok(self.range(request).await?.header.unwrap_or_default().revision)
+    }
+
+    /// Returns the number of keys.
+    pub(crate) async fn count_keys(&self) -> Result<i64, Status> {
+        let all = Bytes::from_static(&[0]);
+        let request = RangeRequest { key: all.clone(), range_end: all, count_only: true, ..Default::default() };
+        Ok(self.range(request).await?.count)
+    }
+
+    fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.channel()).max_decoding_message_size(usize::MAX)
     }
 }
