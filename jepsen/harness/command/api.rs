@@ -30,6 +30,12 @@ impl From<tonic::Status> for Refusal {
     }
 }
 
+/// The request of a unary method.
+pub(crate) trait Method: prost::Message + Clone + 'static {
+    const PATH: &'static str;
+    type Reply: prost::Message + Default + 'static;
+}
+
 macro_rules! calls {
     ($($name:ident($request:ty) -> $reply:ty, $path:literal;)*) => {
         /// A request of any unary method.
@@ -39,6 +45,11 @@ macro_rules! calls {
         /// The reply of any unary method.
         #[derive(Clone, Debug, PartialEq)]
         pub(crate) enum Reply { $($name($reply)),* }
+
+        $(impl Method for $request {
+            const PATH: &'static str = $path;
+            type Reply = $reply;
+        })*
 
         $(impl From<$request> for Request {
             fn from(request: $request) -> Self {
@@ -59,7 +70,7 @@ macro_rules! calls {
 
             /// Calls the server behind `channel`.
             pub(crate) async fn send(self, channel: &Channel, token: Option<&str>) -> Answer {
-                match self { $(Self::$name(request) => unary(channel, request, $path, token).await.map(Reply::$name)),* }
+                match self { $(Self::$name(request) => call(channel, request, token).await.map(Reply::$name)),* }
             }
         }
 
@@ -122,16 +133,13 @@ calls! {
     Resign(election::ResignRequest) -> election::ResignResponse, "/v3electionpb.Election/Resign";
 }
 
-async fn unary<Q, R>(channel: &Channel, request: Q, path: &'static str, token: Option<&str>) -> Result<R, Refusal>
-where
-    Q: prost::Message + Send + Sync + 'static,
-    R: prost::Message + Default + Send + Sync + 'static,
-{
+/// Calls the server behind `channel`.
+pub(crate) async fn call<Q: Method>(channel: &Channel, request: Q, token: Option<&str>) -> Result<Q::Reply, Refusal> {
     let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let request = authenticated(token, request);
     let call = async {
         grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-        grpc.unary(request, PathAndQuery::from_static(path), ProstCodec::default()).await
+        grpc.unary(request, PathAndQuery::from_static(Q::PATH), ProstCodec::<Q, Q::Reply>::default()).await
     };
     match tokio::time::timeout(TIMEOUT, call).await {
         Ok(answer) => Ok(answer?.into_inner()),
@@ -157,7 +165,7 @@ pub(crate) async fn keep_alive(
     let requests: Vec<_> = ids.iter().map(|&id| pb::LeaseKeepAliveRequest { id }).collect();
     let mut client = pb::lease_client::LeaseClient::new(channel.clone());
     let call = client.lease_keep_alive(authenticated(token, tokio_stream::iter(requests)));
-    collect(async { Ok(call.await?.into_inner()) }).await
+    collect(call).await
 }
 
 /// Returns all chunks of a streamed range.
@@ -168,15 +176,15 @@ pub(crate) async fn range_stream(
 ) -> Result<Vec<pb::RangeStreamResponse>, Refusal> {
     let mut client = pb::kv_client::KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let call = client.range_stream(authenticated(token, range));
-    collect(async { Ok(call.await?.into_inner()) }).await
+    collect(call).await
 }
 
 /// Collects every message of a stream until the server ends it.
 async fn collect<R>(
-    stream: impl Future<Output = Result<tonic::Streaming<R>, tonic::Status>>,
+    stream: impl Future<Output = Result<tonic::Response<tonic::Streaming<R>>, tonic::Status>>,
 ) -> Result<Vec<R>, Refusal> {
     let read = async {
-        let mut stream = stream.await?;
+        let mut stream = stream.await?.into_inner();
         let mut messages = Vec::new();
         while let Some(message) = stream.message().await? {
             messages.push(message);

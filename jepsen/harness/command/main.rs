@@ -7,6 +7,7 @@ mod page;
 mod record;
 mod run;
 mod verdict;
+mod version;
 
 use std::process::ExitCode;
 

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{anyhow, bail};
 use quorate_api::etcdserverpb as pb;
 use quorate_launcher::{Process, Server, Signal, free_address};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::api::{Answer, Reply, Request, TIMEOUT};
+use crate::api::{self, Answer, Request, TIMEOUT};
 use crate::differential::certificates;
 use crate::differential::identities::Identities;
 
@@ -41,12 +41,7 @@ pub(crate) struct Setup {
 impl Setup {
     /// Returns etcd's minor version, such as 5 for 3.5.21.
     pub(crate) fn etcd_minor(&self) -> anyhow::Result<u32> {
-        let failure = || format!("cannot read the version of {}", self.etcd.display());
-        let output = Command::new(&self.etcd).arg("--version").output().with_context(failure)?;
-        let text = String::from_utf8_lossy(&output.stdout);
-        text.strip_prefix("etcd Version: 3.")
-            .and_then(|rest| rest.split('.').next()?.parse().ok())
-            .with_context(failure)
+        Ok(crate::version::of(&self.etcd)?.0)
     }
 }
 
@@ -249,20 +244,15 @@ impl Cluster {
         for member in 0..count {
             self.wait_until_serving(member).await?;
         }
-        match Request::from(pb::StatusRequest {}).send(&self.channels[0], None).await {
-            Ok(Reply::Status(status)) => {
-                self.identities.first_terms.extend((0..count).map(|member| (member, status.raft_term)))
-            }
-            answer => bail!("the first member has no status: {answer:?}"),
-        }
+        let status = api::call(&self.channels[0], pb::StatusRequest {}, None).await;
+        let term = status.map_err(|refusal| anyhow!("the first member has no status: {refusal:?}"))?.raft_term;
+        self.identities.first_terms.extend((0..count).map(|member| (member, term)));
         Ok(())
     }
 
     async fn leases(&self, member: usize) -> Vec<i64> {
-        match Request::from(pb::LeaseLeasesRequest {}).send(&self.channels[member], None).await {
-            Ok(Reply::LeaseLeases(list)) => list.leases.iter().map(|lease| lease.id).collect(),
-            _ => Vec::new(),
-        }
+        let list = api::call(&self.channels[member], pb::LeaseLeasesRequest {}, None).await.unwrap_or_default();
+        list.leases.iter().map(|lease| lease.id).collect()
     }
 
     /// Waits until a linearizable read succeeds at `member`.
@@ -271,11 +261,11 @@ impl Cluster {
         let probe = || async {
             let read = Request::Range(pb::RangeRequest { key: "ready".into(), ..Default::default() });
             let answer = tokio::time::timeout(Duration::from_secs(5), read.send(channel, None)).await?;
-            answer.map_err(|refusal| anyhow::anyhow!("{refusal:?}"))
+            answer.map_err(|refusal| anyhow!("{refusal:?}"))
         };
         let ready = self.servers[member].process.wait_until_ready(START_TIMEOUT, probe).await;
         // The log file is deleted with the cluster, so the error includes its last lines.
-        ready.map(drop).map_err(|error| anyhow::anyhow!("{error}\n{}", self.log(member)))
+        ready.map(drop).map_err(|error| anyhow!("{error}\n{}", self.log(member)))
     }
 
     /// Waits until every member knows all others, and records their IDs.
@@ -284,8 +274,8 @@ impl Cluster {
         loop {
             let mut ready = 0;
             for member in 0..self.channels.len() {
-                let list = Request::MemberList(pb::MemberListRequest { linearizable: true });
-                let Ok(Reply::MemberList(list)) = list.send(&self.channels[member], None).await else { continue };
+                let list = pb::MemberListRequest { linearizable: true };
+                let Ok(list) = api::call(&self.channels[member], list, None).await else { continue };
                 let header = list.header.unwrap_or_default();
                 self.identities.cluster = header.cluster_id;
                 let number = |name: &str| name.strip_prefix('m').and_then(|number| number.parse::<usize>().ok());
@@ -293,8 +283,8 @@ impl Cluster {
                     list.members.iter().filter_map(|member| Some((number(&member.name)?, member.id))).collect();
                 members.sort_unstable();
                 // etcd also raises its storage version some time after it has begun to serve.
-                let status = Request::Status(pb::StatusRequest {}).send(&self.channels[member], None).await;
-                let is_upgraded = matches!(&status, Ok(Reply::Status(status)) if has_own_storage_version(status));
+                let status = api::call(&self.channels[member], pb::StatusRequest {}, None).await;
+                let is_upgraded = status.as_ref().is_ok_and(has_own_storage_version);
                 if is_upgraded && members.len() == self.channels.len() && members[member].1 == header.member_id {
                     self.identities.members = members.into_iter().map(|(_, id)| id).collect();
                     ready += 1;

@@ -8,7 +8,6 @@ mod v2;
 use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Instant;
 
 use anyhow::Context as _;
@@ -19,6 +18,7 @@ use quorate_launcher::Signal;
 use self::script::Script;
 use self::state::State;
 use super::cluster::{self, Cluster, Implementation, Setup};
+use super::v2::client::Client;
 
 /// The flags of `quorate-jepsen conversion`.
 #[derive(Debug, Args)]
@@ -112,7 +112,7 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     let began = Instant::now();
     let (mut same, mut skipped, mut failed) = (0, 0, 0);
     for etcd in &flags.etcd {
-        let version = version(etcd)?;
+        let version = crate::version::of(etcd)?;
         for seed in flags.seeds.0..flags.seeds.1 {
             let plan = if flags.v2 { v2::plan(seed, version) } else { Plan::new(seed, version) };
             let (quorate, dir) = (flags.quorate.clone(), flags.dir.clone());
@@ -144,16 +144,6 @@ pub(crate) async fn run(flags: &Flags) -> anyhow::Result<bool> {
     Ok(failed == 0)
 }
 
-/// Returns the minor version and the patch release of an etcd binary.
-fn version(etcd: &Path) -> anyhow::Result<(u32, u32)> {
-    let output =
-        Command::new(etcd).arg("--version").output().with_context(|| format!("starting {}", etcd.display()))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let numbers = text.lines().next().and_then(|line| line.strip_prefix("etcd Version: 3.")?.split_once('.'));
-    let numbers = numbers.and_then(|(minor, patch)| Some((minor.parse().ok()?, patch.parse().ok()?)));
-    numbers.with_context(|| format!("{} prints no version of etcd: {text:?}", etcd.display()))
-}
-
 async fn compare(setup: &Setup, plan: Plan, ops_max: usize) -> anyhow::Result<Verdict> {
     let mut rng = Rng::new(plan.seed).split(2);
     let flags = plan.flags(&mut rng);
@@ -161,7 +151,9 @@ async fn compare(setup: &Setup, plan: Plan, ops_max: usize) -> anyhow::Result<Ve
     let mut cluster = Cluster::new(setup)?;
     cluster.launch(setup, Implementation::Etcd, &flags)?;
     state::wait_until_serving(&mut cluster).await?;
-    state::wait_for_version(&cluster, plan.minor).await?;
+    // A new cluster would never decide its version once it has a member that does not start.
+    let version = format!("3.{}.0", plan.minor);
+    Client::all(&cluster)[0].get_until("/version", |response| response.json()["etcdcluster"] == version).await?;
 
     // Each member's database is from another moment, so the members must translate the same entries alike.
     let rewinds: Vec<u64> = (0..plan.members).map(|_| rng.below(ops * 3 / 4 + 1)).collect();

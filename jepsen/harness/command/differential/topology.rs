@@ -6,7 +6,7 @@ use anyhow::ensure;
 use quorate_api::etcdserverpb as pb;
 use quorate_launcher::Signal;
 
-use crate::api::{Reply, Request, TIMEOUT};
+use crate::api::{self, TIMEOUT};
 use crate::differential::cluster::Cluster;
 
 /// The member that misses writes.
@@ -51,14 +51,14 @@ async fn connect(cluster: &mut Cluster, count: usize) -> anyhow::Result<()> {
 async fn lead_first(cluster: &mut Cluster) -> anyhow::Result<()> {
     let (began, target_id) = (Instant::now(), cluster.identities.members[0]);
     loop {
-        let status = Request::from(pb::StatusRequest {}).send(&cluster.channels[0], None).await;
-        if matches!(status, Ok(Reply::Status(status)) if status.leader == target_id) {
+        let status = api::call(&cluster.channels[0], pb::StatusRequest {}, None).await;
+        if status.is_ok_and(|status| status.leader == target_id) {
             return cluster.count_terms_from_now(cluster.channels.len()).await;
         }
         ensure!(began.elapsed() < TIMEOUT, "the first member did not become the leader");
         for channel in &cluster.channels[1..] {
             // A follower refuses this call.
-            let _ = Request::from(pb::MoveLeaderRequest { target_id }).send(channel, None).await;
+            let _ = api::call(channel, pb::MoveLeaderRequest { target_id }, None).await;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

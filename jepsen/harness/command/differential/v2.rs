@@ -136,8 +136,8 @@ impl Side {
         let mut ids = Vec::new();
         for (member, (address, peer)) in cluster.identities.hosts.iter().enumerate() {
             clients[member].wait_until_serving().await.with_context(|| cluster.log(member))?;
-            let status = api::Request::from(pb::StatusRequest {}).send(&cluster.channels[member], None).await;
-            let header = status.ok().and_then(|mut status| status.header().cloned()).context("no status")?;
+            let status = api::call(&cluster.channels[member], pb::StatusRequest {}, None).await;
+            let header = status.ok().and_then(|status| status.header).context("no status")?;
             ids.push(header.member_id);
             names.extend([
                 ("$cluster".into(), format!("{:x}", header.cluster_id)),
@@ -148,7 +148,7 @@ impl Side {
         }
         for channel in &cluster.channels[1..] {
             // Only the leader accepts this.
-            let _ = api::Request::from(pb::MoveLeaderRequest { target_id: ids[0] }).send(channel, None).await;
+            let _ = api::call(channel, pb::MoveLeaderRequest { target_id: ids[0] }, None).await;
         }
         for client in &clients {
             client.get_until("/v2/members/leader", |leader| leader.json()["name"] == "m0").await?;

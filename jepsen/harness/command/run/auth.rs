@@ -9,7 +9,9 @@ use futures_util::StreamExt as _;
 use quorate_api::{authpb, etcdserverpb as pb};
 use quorate_core::error::Error;
 use quorate_jepsen::wire;
+use quorate_member::status::Reason;
 
+use crate::api::Method;
 use crate::run::client::Client;
 use crate::run::connection::{Connection, WATCH};
 
@@ -50,27 +52,25 @@ impl Session {
 
 /// Returns whether an error message, or the reason for a cancelled watch, tells the client to log in again.
 pub(crate) fn is_stale_token(reason: &str) -> bool {
-    [Error::InvalidAuthToken, Error::AuthOldRevision].iter().any(|error| reason.ends_with(&error.to_string()))
+    matches!(Reason::within(reason), Reason::Error(Error::InvalidAuthToken | Error::AuthOldRevision))
 }
 
 /// Creates the users and enables authentication.
 pub(crate) async fn enable(member: &Connection) -> anyhow::Result<()> {
-    async fn ask(member: &Connection, path: &'static str, request: impl prost::Message) -> anyhow::Result<()> {
-        member.ask(path, request, Duration::from_secs(30)).await.context(path)
+    async fn ask<Q: Method>(member: &Connection, request: Q) -> anyhow::Result<()> {
+        member.ask(request, Duration::from_secs(30)).await.map(drop).context(Q::PATH)
     }
     for user in [ROOT, WRITER, GUEST] {
         let name = || user.to_owned();
         let add = pb::AuthUserAddRequest { name: name(), password: name(), ..Default::default() };
-        ask(member, "/etcdserverpb.Auth/UserAdd", add).await?;
-        ask(member, "/etcdserverpb.Auth/RoleAdd", pb::AuthRoleAddRequest { name: name() }).await?;
-        let grant = pb::AuthUserGrantRoleRequest { user: name(), role: name() };
-        ask(member, "/etcdserverpb.Auth/UserGrantRole", grant).await?;
+        ask(member, add).await?;
+        ask(member, pb::AuthRoleAddRequest { name: name() }).await?;
+        ask(member, pb::AuthUserGrantRoleRequest { user: name(), role: name() }).await?;
     }
     let permission =
         authpb::Permission { perm_type: authpb::permission::Type::Readwrite.into(), key: ALL, range_end: ALL };
-    let grant = pb::AuthRoleGrantPermissionRequest { name: WRITER.to_owned(), perm: Some(permission) };
-    ask(member, "/etcdserverpb.Auth/RoleGrantPermission", grant).await?;
-    ask(member, "/etcdserverpb.Auth/AuthEnable", pb::AuthEnableRequest {}).await
+    ask(member, pb::AuthRoleGrantPermissionRequest { name: WRITER.to_owned(), perm: Some(permission) }).await?;
+    ask(member, pb::AuthEnableRequest {}).await
 }
 
 /// Reads, writes and watches without permission until a call succeeds. Returns the description of that call.
@@ -89,12 +89,12 @@ pub(crate) async fn try_without_permission(mut client: Client) -> anyhow::Error 
         let (call, is_served) = match client.rng.below(4) {
             0 => {
                 let put = pb::PutRequest { key, ..Default::default() };
-                ("write", connection.ask::<()>("/etcdserverpb.KV/Put", put, TIMEOUT).await.is_ok())
+                ("write", connection.ask(put, TIMEOUT).await.is_ok())
             }
             1 => ("watch", tokio::time::timeout(TIMEOUT, receives_event(&connection)).await == Ok(true)),
             _ => {
                 let range = pb::RangeRequest { key, serializable: true, ..Default::default() };
-                ("read", connection.ask::<()>("/etcdserverpb.KV/Range", range, TIMEOUT).await.is_ok())
+                ("read", connection.ask(range, TIMEOUT).await.is_ok())
             }
         };
         if is_served {

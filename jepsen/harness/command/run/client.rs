@@ -88,8 +88,7 @@ impl Client {
         let operation = self.recorder.invoke(self.number, path, request.clone());
         let (event, result) = match tokio::time::timeout(TIMEOUT, connection.call(path, request)).await {
             Ok(Ok(reply)) => (Event::Answer { operation, reply: reply.clone() }, Ok(wire::decode(&op, reply))),
-            Ok(Err(status)) if wire::error(status.message()).is_some() => {
-                let error = wire::error(status.message()).expect("just seen");
+            Ok(Err(status)) if let Some(error) = wire::error(status.message()) => {
                 (Event::Refuse { operation, message: status.message().to_owned() }, Err(Unanswered::Refused(error)))
             }
             Ok(Err(status)) if was_never_sent(&status) => (Event::Fail { operation }, Err(Unanswered::Unknown)),

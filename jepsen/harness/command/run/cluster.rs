@@ -12,9 +12,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use quorate_api::etcdserverpb as pb;
+use quorate_core::error::Error;
 use quorate_core::rng::Rng;
 use quorate_launcher::{Port, Server, Signal};
+use quorate_member::status::Reason;
 
+use crate::api::Method;
 use crate::run::Via;
 use crate::run::auth::{self, Session};
 use crate::run::certificates::Certificates;
@@ -369,7 +372,7 @@ impl Cluster {
     pub(crate) async fn leader(&self) -> Option<usize> {
         let (mut ids, mut leader) = (BTreeMap::new(), (0, 0));
         for number in self.numbers() {
-            let Ok(status) = self.status(number, CALL_TIMEOUT).await else { continue };
+            let Ok(status) = self.connection(number).ask(pb::StatusRequest {}, CALL_TIMEOUT).await else { continue };
             ids.insert(status.header.as_ref().map_or(0, |header| header.member_id), number);
             leader = leader.max((status.raft_term, status.leader));
         }
@@ -378,11 +381,8 @@ impl Cluster {
 
     /// Returns a member's ID in the cluster.
     pub(crate) async fn id(&self, number: usize) -> anyhow::Result<u64> {
-        Ok(self.status(number, 10 * CALL_TIMEOUT).await?.header.unwrap_or_default().member_id)
-    }
-
-    async fn status(&self, number: usize, timeout: Duration) -> anyhow::Result<pb::StatusResponse> {
-        self.connection(number).ask("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}, timeout).await
+        let status = self.connection(number).ask(pb::StatusRequest {}, 10 * CALL_TIMEOUT).await?;
+        Ok(status.header.unwrap_or_default().member_id)
     }
 
     /// Adds a member that runs `program` on an empty disk, and starts it. Returns its number.
@@ -399,7 +399,7 @@ impl Cluster {
             peer_ur_ls: vec![self.servers[number].member.advertised_peer_url.clone()],
             is_learner,
         };
-        self.change(&old, "/etcdserverpb.Cluster/MemberAdd", &request).await?;
+        self.change(&old, &request).await?;
         self.set_joining(number);
         // The new member may fetch the member list from any of the old members.
         for other in old {
@@ -410,7 +410,7 @@ impl Cluster {
     }
 
     /// Returns the numbers of all members except one.
-    fn others(&self, number: usize) -> Vec<usize> {
+    pub(crate) fn others(&self, number: usize) -> Vec<usize> {
         self.numbers().into_iter().filter(|other| *other != number).collect()
     }
 
@@ -421,9 +421,8 @@ impl Cluster {
 
     /// Removes the member with this number and [ID](Cluster::id), and its data.
     pub(crate) async fn remove(&mut self, number: usize, id: u64) -> anyhow::Result<()> {
-        let request = pb::MemberRemoveRequest { id };
         self.remove_route(number);
-        self.change(&self.others(number), "/etcdserverpb.Cluster/MemberRemove", &request).await?;
+        self.change(&self.others(number), &pb::MemberRemoveRequest { id }).await?;
         self.kill(number);
         self.servers.remove(number);
         self.members.remove(&number);
@@ -433,34 +432,28 @@ impl Cluster {
     }
 
     /// Sends a membership change to each member in turn, until one of them accepts it.
-    async fn change<Q: prost::Message + Clone>(
-        &self,
-        members: &[usize],
-        path: &'static str,
-        request: &Q,
-    ) -> anyhow::Result<()> {
+    async fn change<Q: Method>(&self, members: &[usize], request: &Q) -> anyhow::Result<()> {
         let (began, mut errors) = (Instant::now(), BTreeMap::new());
         for number in members.iter().cycle().take_while(|_| began.elapsed() < CHANGE_MAX) {
-            let asked = self.connection(*number).ask::<()>(path, request.clone(), 10 * CALL_TIMEOUT).await;
+            let asked = self.connection(*number).ask(request.clone(), 10 * CALL_TIMEOUT).await;
             let Err(error) = asked else { return Ok(()) };
             // An earlier request, whose answer was lost, has taken effect.
-            let done = ["etcdserver: Peer URLs already exists", "etcdserver: member not found"];
-            if !errors.is_empty()
-                && error.downcast_ref::<tonic::Status>().is_some_and(|it| done.contains(&it.message()))
-            {
+            let reason = error.downcast_ref::<tonic::Status>().map(|status| Reason::of(status.message()));
+            let is_done = matches!(reason, Some(Reason::Error(Error::PeerUrlExists | Error::MemberNotFound)));
+            if is_done && !errors.is_empty() {
                 return Ok(());
             }
             errors.insert(number, format!("m{number}: {error:#}"));
             tokio::time::sleep(CALL_TIMEOUT / 4).await;
         }
-        bail!("no member accepted {path}: {}", Vec::from_iter(errors.into_values()).join("; "))
+        bail!("no member accepted {}: {}", Q::PATH, Vec::from_iter(errors.into_values()).join("; "))
     }
 }
 
 /// Deletes a key that does not exist. This write goes through the log but creates no revision, so the checker need not see it.
 async fn write(server: &Connection, timeout: Duration) -> anyhow::Result<()> {
     let delete = pb::DeleteRangeRequest { key: "ready".into(), ..Default::default() };
-    server.ask("/etcdserverpb.KV/DeleteRange", delete, timeout).await
+    server.ask(delete, timeout).await.map(drop)
 }
 
 /// Fails unless `server` answers a write and a linearizable read.
@@ -472,7 +465,7 @@ pub(crate) async fn probe(server: &Connection) -> anyhow::Result<()> {
 /// Makes a linearizable read.
 async fn read(server: &Connection, timeout: Duration) -> anyhow::Result<()> {
     let read = pb::RangeRequest { key: "ready".into(), ..Default::default() };
-    server.ask("/etcdserverpb.KV/Range", read, timeout).await
+    server.ask(read, timeout).await.map(drop)
 }
 
 /// Returns the path of libfaketime, if it is installed and can change the clock of `binary`. A statically linked program

@@ -15,11 +15,10 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Status};
 
-use crate::api::authenticated;
+use crate::api::{Method, authenticated};
 use crate::run::auth::{Session, is_stale_token};
 use crate::run::gateway::Gateway;
 
-pub(crate) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// How long an attempt to connect may take.
@@ -101,23 +100,17 @@ impl Connection {
     }
 
     /// Makes a unary call that is not recorded. It is retried once if the token has expired.
-    pub(crate) async fn ask<R>(&self, path: &'static str, request: impl Message, timeout: Duration) -> anyhow::Result<R>
-    where
-        R: Message + Default,
-    {
-        self.ask_encoded(path, request.encode_to_vec().into(), timeout).await
+    pub(crate) async fn ask<Q: Method>(&self, request: Q, timeout: Duration) -> anyhow::Result<Q::Reply> {
+        self.ask_encoded(Q::PATH, request.encode_to_vec().into(), timeout).await
     }
 
     /// Does what [`Connection::ask`] does, for a request that is already encoded.
-    pub(crate) async fn ask_encoded<R>(
+    pub(crate) async fn ask_encoded<R: Message + Default>(
         &self,
         path: &'static str,
         request: Bytes,
         timeout: Duration,
-    ) -> anyhow::Result<R>
-    where
-        R: Message + Default,
-    {
+    ) -> anyhow::Result<R> {
         let call = async {
             match self.call(path, request.clone()).await {
                 Err(status) if is_stale_token(status.message()) => self.call(path, request).await,
@@ -140,7 +133,8 @@ impl Connection {
         if let Some(token) = session.token() {
             return Ok(Some(token));
         }
-        let reply = self.route.call(AUTHENTICATE, session.credentials().encode_to_vec().into(), None).await;
+        let credentials = session.credentials().encode_to_vec().into();
+        let reply = self.route.call(pb::AuthenticateRequest::PATH, credentials, None).await;
         let reply = reply.map_err(|status| never_sent(format!("cannot log in: {}", status.message())))?;
         let token = quorate_jepsen::wire::message::<pb::AuthenticateResponse>(reply).token;
         session.set_token(Some(token.clone()));

@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use quorate_core::{LeaseId, Ttl};
-use quorate_jepsen::history::{Op, Response};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -67,9 +66,8 @@ impl<'a> Migration<'a> {
         checks::wait_for_cluster_version(cluster, &plan.cluster_version).await?;
         let grant = async {
             loop {
-                let answer = operator.execute(Op::LeaseGrant { id: None, ttl: Ttl(3600) }).await;
-                if let Ok(Response::LeaseGrant(lease, _)) = answer {
-                    return lease.id;
+                if let Ok(lease) = operator.grant(Ttl(3600)).await {
+                    return lease;
                 }
             }
         };

@@ -114,18 +114,14 @@ impl Fault {
         matches!(self, Self::Kill9 | Self::Wipe)
     }
 
-    /// Returns the size of the smallest cluster that can have the fault.
-    fn members_min(self) -> usize {
-        match self {
+    /// Returns whether a cluster of this size can have the fault.
+    pub(crate) fn is_possible(self, members: usize) -> bool {
+        let members_min = match self {
             Self::Partition | Self::OneWay | Self::Flapping | Self::Slow | Self::Transfer | Self::Replace => 3,
             Self::Resize | Self::Certificates | Self::Rot | Self::Kill9 | Self::Wipe => 3,
             _ => 1,
-        }
-    }
-
-    /// Returns whether a cluster of this size can have the fault.
-    pub(crate) fn is_possible(self, members: usize) -> bool {
-        members >= self.members_min()
+        };
+        members >= members_min
     }
 
     /// Injects the fault, ends it, and waits for the cluster to recover. `operator` supplies the random choices, and makes the
@@ -168,24 +164,20 @@ impl Fault {
                 cluster.spawn(victim)?;
                 Ok(format!("m{victim} killed"))
             }
-            Self::Kill9 => {
+            Self::Kill9 | Self::Wipe => {
                 cluster.kill(victim);
                 let time = failover.insert(wait_for_failover(cluster, victim).await?);
-                sleep(Duration::from_millis(rng.below(500))).await;
-                cluster.spawn(victim)?;
-                Ok(format!("m{victim} killed, a leader answered after {} ms", time.as_millis()))
-            }
-            Self::Wipe => {
-                cluster.kill(victim);
-                let time = failover.insert(wait_for_failover(cluster, victim).await?);
-                cluster.wipe(victim)?;
-                // The runbook has the operator update the flags. A first member must also return if nobody does.
-                if !cluster.has_first_members() || rng.chance(1, 4) {
-                    cluster.set_joining(victim);
+                if self == Self::Wipe {
+                    cluster.wipe(victim)?;
+                    // The runbook has the operator update the flags. A first member must also return if nobody does.
+                    if !cluster.has_first_members() || rng.chance(1, 4) {
+                        cluster.set_joining(victim);
+                    }
                 }
                 sleep(Duration::from_millis(rng.below(500))).await;
                 cluster.spawn(victim)?;
-                Ok(format!("m{victim} killed and wiped, a leader answered after {} ms", time.as_millis()))
+                let wiped = if self == Self::Wipe { " and wiped" } else { "" };
+                Ok(format!("m{victim} killed{wiped}, a leader answered after {} ms", time.as_millis()))
             }
             Self::KillAll => {
                 members.iter().for_each(|&number| cluster.kill(number));
@@ -265,8 +257,7 @@ impl Fault {
             }
             Self::Defragment => {
                 for &number in &members {
-                    let path = "/etcdserverpb.Maintenance/Defragment";
-                    cluster.connection(number).ask::<()>(path, pb::DefragmentRequest {}, RECOVERY_MAX).await?;
+                    cluster.connection(number).ask(pb::DefragmentRequest {}, RECOVERY_MAX).await?;
                 }
                 Ok("all members defragmented".to_owned())
             }
@@ -351,7 +342,7 @@ impl Fault {
 /// Waits until a member other than `victim` acknowledges a write, and returns how long that took.
 async fn wait_for_failover(cluster: &mut Cluster, victim: usize) -> anyhow::Result<Duration> {
     let began = Instant::now();
-    for number in cluster.numbers().into_iter().filter(|&number| number != victim).cycle() {
+    for number in cluster.others(victim).into_iter().cycle() {
         let Err(error) = cluster.probe_write(number).await else { break };
         cluster.check_running()?;
         anyhow::ensure!(began.elapsed() < RECOVERY_MAX, "no leader answered within {RECOVERY_MAX:?}: {error:#}");
@@ -399,12 +390,10 @@ fn names(members: &BTreeSet<usize>) -> String {
 /// Transfers the leadership to a random member. Errors are ignored, because the leader may refuse or change meanwhile.
 async fn transfer(cluster: &Cluster, rng: &mut Rng) {
     let Some(leader) = cluster.leader().await else { return };
-    let others: Vec<usize> = cluster.numbers().into_iter().filter(|&number| number != leader).collect();
+    let others = cluster.others(leader);
     let target = others[usize::try_from(rng.below(others.len() as u64)).expect("few members")];
     let Ok(target_id) = cluster.id(target).await else { return };
-    let request = pb::MoveLeaderRequest { target_id };
-    let path = "/etcdserverpb.Maintenance/MoveLeader";
-    let _ = cluster.connection(leader).ask::<()>(path, request, Duration::from_secs(5)).await;
+    let _ = cluster.connection(leader).ask(pb::MoveLeaderRequest { target_id }, Duration::from_secs(5)).await;
 }
 
 /// Downloads a snapshot from a member.

@@ -157,8 +157,8 @@ impl Measurement<'_> {
             };
             let txn = pb::TxnRequest { success: (0..FILL_PUTS).map(put).collect(), ..Default::default() };
             // A busy etcd can time out or elect another leader.
-            let send = || leader.ask::<()>("/etcdserverpb.KV/Txn", txn.clone(), WAIT_MAX);
-            if send().await.is_ok() { Ok(()) } else { send().await }
+            let send = || leader.ask(txn.clone(), WAIT_MAX);
+            if send().await.is_ok() { Ok(()) } else { send().await.map(drop) }
         };
         stream::iter(0..self.flags.megabytes).map(write).buffer_unordered(4).try_collect().await
     }
@@ -166,8 +166,7 @@ impl Measurement<'_> {
     async fn leader(&self) -> anyhow::Result<usize> {
         for _ in 0..100 {
             for (number, member) in self.members.iter().enumerate() {
-                let path = "/etcdserverpb.Maintenance/Status";
-                let status: pb::StatusResponse = member.ask(path, pb::StatusRequest {}, WAIT_MAX).await?;
+                let status = member.ask(pb::StatusRequest {}, WAIT_MAX).await?;
                 if status.header.is_some_and(|header| header.member_id == status.leader) {
                     return Ok(number);
                 }

@@ -10,7 +10,7 @@ use quorate_api::quorate::restore::v1::{Phase, RestoreResponse};
 use quorate_core::request::{KeyRange, Lease, RangeRequest};
 use quorate_core::restore::{Chunk, Item, Size, restored_lease};
 use quorate_core::{Instant, Revision, Ttl};
-use quorate_jepsen::history::{Backup, Op, Response};
+use quorate_jepsen::history::{Backup, Op};
 use quorate_jepsen::wire;
 use quorate_member::client::restore::{self, Action, Ending, Pause, Plan, Request};
 use quorate_member::rpc::Rpc;
@@ -94,9 +94,7 @@ pub(super) async fn inflict(
 /// Returns all keys with their leases, and their revision. The checker verifies this read like any other.
 async fn read_backup(operator: &mut Client) -> (Backup, Revision) {
     loop {
-        if let Ok(Response::Range(all)) =
-            operator.execute(Op::Range(RangeRequest::new(KeyRange::From("\0".into())))).await
-        {
+        if let Ok(all) = operator.range(RangeRequest::new(KeyRange::From("\0".into()))).await {
             let leases = BTreeSet::from_iter(all.kvs.iter().filter_map(|kv| kv.lease));
             let leases = leases.into_iter().map(|id| Lease { id, ttl: TTL }).collect();
             return (Backup { keys: all.kvs, leases }, all.revision);

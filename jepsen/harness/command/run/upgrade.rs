@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use prost::Message as _;
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest, LevelsResponse};
 use quorate_core::rng::Rng;
+use quorate_member::rpc::Rpc;
 use tokio::time::sleep;
 
 use crate::run::cluster::Cluster;
@@ -40,8 +42,8 @@ impl Versions {
         install(cluster, &members, &self.new, rng).await?;
         sleep(SETTLING).await;
         let LevelsResponse { active: before, supported: level, .. } = levels(cluster, members[0]).await?;
-        let path = "/quorate.upgrade.v1.Upgrade/Finalize";
-        cluster.connection(members[0]).ask::<()>(path, FinalizeRequest { level }, RECOVERY_MAX).await?;
+        let request = FinalizeRequest { level }.encode_to_vec().into();
+        cluster.connection(members[0]).ask_encoded::<()>(Rpc::Finalize.path(), request, RECOVERY_MAX).await?;
         sleep(SETTLING).await;
         for number in members {
             cluster.wait_until_serving(number, RECOVERY_MAX).await?;
@@ -71,5 +73,6 @@ async fn install(cluster: &mut Cluster, members: &[usize], program: &Path, rng: 
 }
 
 async fn levels(cluster: &Cluster, number: usize) -> anyhow::Result<LevelsResponse> {
-    cluster.connection(number).ask("/quorate.upgrade.v1.Upgrade/Levels", LevelsRequest {}, RECOVERY_MAX).await
+    let request = LevelsRequest {}.encode_to_vec().into();
+    cluster.connection(number).ask_encoded(Rpc::Levels.path(), request, RECOVERY_MAX).await
 }

@@ -13,10 +13,10 @@ pub(crate) mod watch;
 
 use clap::ValueEnum;
 use quorate_core::request::{
-    Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, TxnResult,
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyValue, PutRequest, RangeRequest,
+    RangeResult, RequestOp, SortOrder, SortTarget, TxnRequest, TxnResult,
 };
-use quorate_core::{Blob, LeaseId, Revision};
+use quorate_core::{Blob, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::{Op, Response};
 
 use crate::run::client::{Client, Unanswered};
@@ -91,12 +91,26 @@ impl Client {
     }
 
     async fn get(&mut self, key: &str) -> Step<Option<KeyValue>> {
-        Ok(self.range(RangeRequest::new(key_of(key))).await?.into_iter().next())
+        Ok(self.range(RangeRequest::new(key_of(key))).await?.kvs.into_iter().next())
     }
 
-    async fn range(&mut self, request: RangeRequest) -> Step<Vec<KeyValue>> {
+    /// Returns the key under `prefix` that was created first.
+    async fn oldest(&mut self, prefix: &str) -> Step<Option<KeyValue>> {
+        let (sort_order, sort_target) = (SortOrder::Ascend, SortTarget::Create);
+        let request = RangeRequest { limit: 1, sort_order, sort_target, ..RangeRequest::new(prefix_of(prefix)) };
+        Ok(self.range(request).await?.kvs.into_iter().next())
+    }
+
+    pub(crate) async fn grant(&mut self, ttl: Ttl) -> Step<LeaseId> {
+        match self.execute(Op::LeaseGrant { id: None, ttl }).await? {
+            Response::LeaseGrant(lease, _) => Ok(lease.id),
+            _ => unreachable!("the response of a grant"),
+        }
+    }
+
+    pub(crate) async fn range(&mut self, request: RangeRequest) -> Step<RangeResult> {
         match self.execute(Op::Range(request)).await? {
-            Response::Range(result) => Ok(result.kvs),
+            Response::Range(result) => Ok(result),
             _ => unreachable!("the response of a range"),
         }
     }

@@ -10,7 +10,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::script::{PASSWORDS, Script, USER};
-use crate::api::{Refusal, Reply, Request};
+use crate::api::{self, Method, Refusal, Request};
 use crate::differential::cluster::Cluster;
 use crate::differential::generate::password;
 
@@ -20,16 +20,6 @@ pub(super) type State = BTreeMap<String, String>;
 /// This timeout is long enough for a start or an election on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Sends a request that must succeed, and returns its reply.
-macro_rules! ask {
-    ($client:expr, $kind:ident, $request:expr) => {
-        match $client.send($request).await? {
-            Ok(Reply::$kind(reply)) => reply,
-            other => bail!("{}: {other:?}", stringify!($kind)),
-        }
-    };
-}
 
 /// A connection to one member, as root if authentication is on.
 struct Client {
@@ -47,19 +37,21 @@ impl Client {
     /// Returns a token, or `None` if the password is wrong or authentication is off.
     async fn log_in(&self, name: &str, password: &str) -> anyhow::Result<Option<String>> {
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
-        Ok(match self.send(request).await? {
-            Ok(Reply::Authenticate(reply)) => Some(reply.token),
-            _ => None,
-        })
+        Ok(self.send(request).await?.ok().map(|reply| reply.token))
+    }
+
+    /// Sends a request that must succeed, and returns its reply.
+    async fn ask<Q: Method>(&self, request: Q) -> anyhow::Result<Q::Reply> {
+        self.send(request).await?.map_err(|refusal| anyhow::anyhow!("{}: {refusal:?}", Q::PATH))
     }
 
     /// Sends `request` until the cluster is available.
-    async fn send(&self, request: impl Into<Request>) -> anyhow::Result<Result<Reply, Refusal>> {
-        let (request, began) = (request.into(), Instant::now());
+    async fn send<Q: Method>(&self, request: Q) -> anyhow::Result<Result<Q::Reply, Refusal>> {
+        let began = Instant::now();
         loop {
-            match request.clone().send(&self.channel, self.token.as_deref()).await {
+            match api::call(&self.channel, request.clone(), self.token.as_deref()).await {
                 Err(refusal) if is_transient(&refusal) => {
-                    anyhow::ensure!(began.elapsed() < TIMEOUT, "{}: {refusal:?}", request.name());
+                    anyhow::ensure!(began.elapsed() < TIMEOUT, "{}: {refusal:?}", Q::PATH);
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 answer => return Ok(answer),
@@ -86,19 +78,6 @@ pub(super) async fn wait_until_serving(cluster: &mut Cluster) -> anyhow::Result<
         }
     }
     Ok(())
-}
-
-/// Waits until a new cluster has decided its version. It never would once it has a member that does not start.
-pub(super) async fn wait_for_version(cluster: &Cluster, minor: u32) -> anyhow::Result<()> {
-    let began = Instant::now();
-    loop {
-        let reply = quorate_launcher::http_get(&cluster.identities.hosts[0].0, "/version", TIMEOUT)?;
-        if reply.contains(&format!(r#""etcdcluster":"3.{minor}."#)) {
-            return Ok(());
-        }
-        anyhow::ensure!(began.elapsed() < TIMEOUT, "the cluster has no version: {reply}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Returns the state that the members serve, and how they handle further requests; `None` if they disagree.
@@ -138,7 +117,7 @@ fn note(state: &mut State, name: impl Into<String>, value: impl Debug) {
 
 async fn keys(client: &Client, state: &mut State) -> anyhow::Result<()> {
     let all = pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
-    let range = ask!(client, Range, all);
+    let range = client.ask(all).await?;
     note(state, "revision", range.header.context("a range has no header")?.revision);
     for kv in range.kvs {
         note(state, format!("key {:?}", kv.key), &kv);
@@ -147,8 +126,8 @@ async fn keys(client: &Client, state: &mut State) -> anyhow::Result<()> {
 }
 
 async fn leases(client: &Client, state: &mut State) -> anyhow::Result<()> {
-    for pb::LeaseStatus { id } in ask!(client, LeaseLeases, pb::LeaseLeasesRequest {}).leases {
-        let mut lease = ask!(client, LeaseTimeToLive, pb::LeaseTimeToLiveRequest { id, keys: true });
+    for pb::LeaseStatus { id } in client.ask(pb::LeaseLeasesRequest {}).await?.leases {
+        let mut lease = client.ask(pb::LeaseTimeToLiveRequest { id, keys: true }).await?;
         lease.keys.sort();
         // A lease of a few seconds may have expired on one side only.
         if lease.granted_ttl > 60 {
@@ -159,7 +138,7 @@ async fn leases(client: &Client, state: &mut State) -> anyhow::Result<()> {
 }
 
 async fn members(client: &Client, script: &Script, state: &mut State) -> anyhow::Result<()> {
-    for mut member in ask!(client, MemberList, pb::MemberListRequest { linearizable: true }).members {
+    for mut member in client.ask(pb::MemberListRequest { linearizable: true }).await?.members {
         // etcd 3.4 lists an updated learner as a voter, although it does not vote.
         member.is_learner &= script.plan.minor > 4 || !script.updated.contains(&member.id);
         note(state, format!("member {:x}", member.id), (member.name, member.is_learner));
@@ -183,15 +162,15 @@ pub(super) fn correct_peer_urls(expected: &mut State, found: &State, script: &Sc
 async fn access(client: &Client, script: &Script, state: &mut State) -> anyhow::Result<()> {
     note(state, "authentication is on", client.token.is_some());
     if script.plan.minor > 4 {
-        note(state, "auth revision", ask!(client, AuthStatus, pb::AuthStatusRequest {}).auth_revision);
+        note(state, "auth revision", client.ask(pb::AuthStatusRequest {}).await?.auth_revision);
     }
-    for name in ask!(client, UserList, pb::AuthUserListRequest {}).users {
-        note(state, format!("user {name}"), ask!(client, UserGet, pb::AuthUserGetRequest { name: name.clone() }).roles);
+    for name in client.ask(pb::AuthUserListRequest {}).await?.users {
+        note(state, format!("user {name}"), client.ask(pb::AuthUserGetRequest { name: name.clone() }).await?.roles);
     }
-    for role in ask!(client, RoleList, pb::AuthRoleListRequest {}).roles {
+    for role in client.ask(pb::AuthRoleListRequest {}).await?.roles {
         // Whether each range may be read and written. etcd may list a range twice, and then allows what either does.
         let mut ranges = BTreeMap::<_, (bool, bool)>::new();
-        for granted in ask!(client, RoleGet, pb::AuthRoleGetRequest { role: role.clone() }).perm {
+        for granted in client.ask(pb::AuthRoleGetRequest { role: role.clone() }).await?.perm {
             let (reads, writes) = ranges.entry((granted.key, granted.range_end)).or_default();
             *reads |= matches!(granted.perm_type, 0 | 2);
             *writes |= matches!(granted.perm_type, 1 | 2);
@@ -204,7 +183,7 @@ async fn access(client: &Client, script: &Script, state: &mut State) -> anyhow::
 
 /// The NOSPACE and CORRUPT alarms. etcd also stores other numbers, which restrict nothing.
 async fn alarms(client: &Client) -> anyhow::Result<BTreeSet<(u64, i32)>> {
-    let alarms = ask!(client, Alarm, pb::AlarmRequest::default()).alarms;
+    let alarms = client.ask(pb::AlarmRequest::default()).await?.alarms;
     Ok(alarms.iter().filter(|it| matches!(it.alarm, 1 | 2)).map(|it| (it.member_id, it.alarm)).collect())
 }
 
@@ -213,19 +192,19 @@ async fn alarms(client: &Client) -> anyhow::Result<BTreeSet<(u64, i32)>> {
 async fn continue_writing(cluster: &Cluster, state: &mut State) -> anyhow::Result<()> {
     let client = Client::connect(&cluster.channels[0]).await?;
     for (member_id, alarm) in alarms(&client).await? {
-        ask!(client, Alarm, pb::AlarmRequest { action: 2, member_id, alarm });
+        client.ask(pb::AlarmRequest { action: 2, member_id, alarm }).await?;
     }
     let root = pb::AuthUserAddRequest { name: "root".into(), password: password("root"), ..Default::default() };
     _ = client.send(root).await?; // It may exist.
     _ = client.send(pb::AuthRoleAddRequest { name: "later".into() }).await?;
-    for user in ask!(client, UserList, pb::AuthUserListRequest {}).users {
+    for user in client.ask(pb::AuthUserListRequest {}).await?.users {
         let role = if user == "root" { "root" } else { "later" };
-        ask!(client, UserGrantRole, pb::AuthUserGrantRoleRequest { user, role: role.into() });
+        client.ask(pb::AuthUserGrantRoleRequest { user, role: role.into() }).await?;
     }
     let writes = if cluster.channels.len() > 1 { 2 * quorate_core::store::HASH_INTERVAL } else { 1 };
     for _ in 0..writes {
         // This changes nothing, so it may be retried.
-        ask!(client, DeleteRange, pb::DeleteRangeRequest { key: "never written".into(), ..Default::default() });
+        client.ask(pb::DeleteRangeRequest { key: "never written".into(), ..Default::default() }).await?;
     }
     note(state, "alarms after more writes", alarms(&client).await?);
 
@@ -234,16 +213,16 @@ async fn continue_writing(cluster: &Cluster, state: &mut State) -> anyhow::Resul
         pb::Compare { key: "last".into(), target: pb::compare::CompareTarget::Version.into(), ..Default::default() };
     let put = pb::request_op::Request::RequestPut(pb::PutRequest { key: "last".into(), ..Default::default() });
     let success = vec![pb::RequestOp { request: Some(put) }];
-    let last = ask!(client, Txn, pb::TxnRequest { compare: vec![absent], success, failure: Vec::new() });
+    let last = client.ask(pb::TxnRequest { compare: vec![absent], success, failure: Vec::new() }).await?;
     let revision = last.header.context("a txn has no header")?.revision;
     for (member, channel) in cluster.channels.iter().enumerate() {
         let client = Client::connect(channel).await?;
-        ask!(client, Range, pb::RangeRequest { key: "last".into(), ..Default::default() });
-        let hash = ask!(client, HashKv, pb::HashKvRequest { revision });
+        client.ask(pb::RangeRequest { key: "last".into(), ..Default::default() }).await?;
+        let hash = client.ask(pb::HashKvRequest { revision }).await?;
         note(state, format!("hash of m{member}"), (hash.hash, hash.compact_revision.max(0)));
     }
 
-    ask!(client, AuthEnable, pb::AuthEnableRequest {});
+    client.ask(pb::AuthEnableRequest {}).await?;
     let logins = ["root", "alice", "bob"].map(|name| (name, password(name)));
     // The empty password is a documented difference: only etcd lets it log in.
     let changed = PASSWORDS.into_iter().filter(|password| !password.is_empty());

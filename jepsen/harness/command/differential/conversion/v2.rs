@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_api::etcdserverpb as pb;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::state::State;
 use super::{Ending, Plan, Verdict};
-use crate::api::{self, Reply};
+use crate::api::{self, Method};
 use crate::differential::cluster::{Cluster, Implementation, Setup};
 use crate::differential::report::differing_lines;
 use crate::differential::v2::client::{Client, ROOT, Request, Response};
@@ -142,15 +142,18 @@ impl Run<'_> {
     /// Adds, updates or removes a learner. Each of these takes v2 indexes in etcd.
     async fn change_members(&mut self, member: usize) -> anyhow::Result<()> {
         let peer_ur_ls = vec![format!("http://{}", free_address()?)];
-        let request: api::Request = match self.learner {
-            None => pb::MemberAddRequest { peer_ur_ls, is_learner: true }.into(),
-            Some(id) if self.generator.rng.chance(1, 2) => pb::MemberUpdateRequest { id, peer_ur_ls }.into(),
-            Some(id) => pb::MemberRemoveRequest { id }.into(),
-        };
-        match self.call(member, request).await? {
-            Reply::MemberAdd(reply) => self.learner = reply.member.map(|member| member.id),
-            Reply::MemberRemove(_) => self.learner = None,
-            _ => {}
+        match self.learner {
+            None => {
+                let added = self.call(member, pb::MemberAddRequest { peer_ur_ls, is_learner: true }).await?;
+                self.learner = added.member.map(|member| member.id);
+            }
+            Some(id) if self.generator.rng.chance(1, 2) => {
+                self.call(member, pb::MemberUpdateRequest { id, peer_ur_ls }).await?;
+            }
+            Some(id) => {
+                self.call(member, pb::MemberRemoveRequest { id }).await?;
+                self.learner = None;
+            }
         }
         Ok(())
     }
@@ -175,7 +178,7 @@ impl Run<'_> {
         let before = self.common_state(index).await?;
         for member in 0..self.setup.members {
             let alarms = self.call(member, pb::AlarmRequest::default()).await?;
-            ensure!(matches!(&alarms, Reply::Alarm(reply) if reply.alarms.is_empty()), "m{member}: {alarms:?}");
+            ensure!(alarms.alarms.is_empty(), "m{member}: {alarms:?}");
             ensure!(!self.cluster.process(member).log().contains("diverge"), "m{member} has logged a diverged state");
         }
 
@@ -208,8 +211,8 @@ impl Run<'_> {
         Ok(member)
     }
 
-    async fn call(&self, member: usize, request: impl Into<api::Request>) -> anyhow::Result<Reply> {
-        let answer = request.into().send(&self.cluster.channels[member], None).await;
+    async fn call<Q: Method>(&self, member: usize, request: Q) -> anyhow::Result<Q::Reply> {
+        let answer = api::call(&self.cluster.channels[member], request, None).await;
         answer.map_err(|refusal| anyhow::anyhow!("m{member}: {refusal:?}"))
     }
 
@@ -241,9 +244,8 @@ impl Run<'_> {
                 .await
                 .with_context(|| format!("reading m{member}"))?;
             let all = pb::RangeRequest { key: "v3/".into(), range_end: "v30".into(), ..Default::default() };
-            let Reply::Range(range) = self.call(member, all).await? else { bail!("a range has another reply") };
-            state.insert("v3 keys".into(), format!("{:?}", range.kvs));
-            Ok(state)
+            state.insert("v3 keys".into(), format!("{:?}", self.call(member, all).await?.kvs));
+            anyhow::Ok(state)
         };
         let mut states = try_join_all(self.running.iter().copied().map(read_member)).await?;
         for (member, state) in self.running.iter().zip(&states) {

@@ -48,7 +48,6 @@ impl Generator {
         match self.below(24) {
             0 if !self.enabled => self.enable(),
             0 | 1 if self.enabled => self.call(pb::AuthDisableRequest {}),
-            0 => self.call(pb::AuthEnableRequest {}),
             1..4 => self.authenticate(invalid),
             4 => self.call(pb::AuthStatusRequest {}),
             5 => self.change_password(),

@@ -65,7 +65,7 @@ impl Cluster {
     /// Removes the member with this number and ID, adds it again with the same URLs, and starts `program` empty.
     pub(crate) async fn rejoin(&mut self, number: usize, id: u64, program: &Path) -> anyhow::Result<()> {
         let others = self.others(number);
-        self.change(&others, "/etcdserverpb.Cluster/MemberRemove", &pb::MemberRemoveRequest { id }).await?;
+        self.change(&others, &pb::MemberRemoveRequest { id }).await?;
         self.wipe(number)?;
         // A member that has not applied the removal would refuse the URL, as if the addition had succeeded already.
         for other in others {

@@ -74,7 +74,7 @@ impl Content {
 /// An atomic change to directories. Each item sets an entry, given by its directory and name, or removes it.
 type Change = Vec<((u64, OsString), Option<u64>)>;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Store {
     nodes: BTreeMap<u64, Node>,
     next: u64,
@@ -91,14 +91,7 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new() -> Self {
         let nodes = BTreeMap::from([(ROOT, Node::Folder(Names::new()))]);
-        Self {
-            nodes,
-            next: ROOT + 1,
-            durable_folders: BTreeMap::new(),
-            unsynced: Vec::new(),
-            is_full: false,
-            fails_sync: false,
-        }
+        Self { nodes, next: ROOT + 1, ..Self::default() }
     }
 
     pub(super) fn node(&self, number: u64) -> Option<&Node> {

@@ -203,17 +203,14 @@ impl Migration<'_> {
     /// Returns a member's state at `revision`. Fails if the member has an alarm, or lacks the long lease.
     async fn state(&self, number: usize, Revision(revision): Revision) -> anyhow::Result<State> {
         let member = self.cluster.connection(number);
-        let path = "/etcdserverpb.Maintenance/Alarm";
-        let alarms: pb::AlarmResponse = member.ask(path, pb::AlarmRequest::default(), RECOVERY_MAX).await?;
+        let alarms = member.ask(pb::AlarmRequest::default(), RECOVERY_MAX).await?;
         ensure!(alarms.alarms.is_empty(), "there are alarms: {:?}", alarms.alarms);
         let request = pb::LeaseTimeToLiveRequest { id: self.long_lease.0, keys: true };
-        let lease: pb::LeaseTimeToLiveResponse =
-            member.ask("/etcdserverpb.Lease/LeaseTimeToLive", request, RECOVERY_MAX).await?;
+        let lease = member.ask(request, RECOVERY_MAX).await?;
         ensure!(lease.ttl > 0 && lease.keys.len() == 1, "the lease from before the migration has changed: {lease:?}");
         let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() };
-        let range: pb::RangeResponse = member.ask("/etcdserverpb.KV/Range", all, RECOVERY_MAX).await?;
-        let path = "/etcdserverpb.Maintenance/HashKV";
-        let hash: pb::HashKvResponse = member.ask(path, pb::HashKvRequest { revision }, RECOVERY_MAX).await?;
+        let range = member.ask(all, RECOVERY_MAX).await?;
+        let hash = member.ask(pb::HashKvRequest { revision }, RECOVERY_MAX).await?;
         Ok(State { keys: range.kvs, hash: hash.hash, compacted: hash.compact_revision })
     }
 

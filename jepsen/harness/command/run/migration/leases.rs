@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use quorate_core::error::Error;
 use quorate_core::{LeaseId, Ttl};
-use quorate_jepsen::history::{Op, Response};
 
 use crate::run::client::{Client, Unanswered};
 
@@ -71,9 +70,8 @@ impl Leases {
     pub(super) async fn hold(self, mut client: Client) {
         loop {
             let end = Instant::now() + TTL;
-            let grant = Op::LeaseGrant { id: None, ttl: Ttl(TTL_SECONDS.into()) };
-            if let Ok(Response::LeaseGrant(lease, _)) = client.execute(grant).await {
-                self.renew_until_gone(&mut client, lease.id, Promise { firm: end, any: end }).await;
+            if let Ok(lease) = client.grant(Ttl(TTL_SECONDS.into())).await {
+                self.renew_until_gone(&mut client, lease, Promise { firm: end, any: end }).await;
             }
         }
     }

@@ -2,10 +2,9 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use quorate_core::rng::Rng;
 
 use crate::run::{Flags, election_timeout};
@@ -84,7 +83,7 @@ impl Plan {
         Ok(Self {
             etcd: etcd.to_owned(),
             quorate: flags.server[0].clone(),
-            cluster_version: cluster_version(etcd)?,
+            cluster_version: format!("3.{}.0", crate::version::of(etcd)?.0),
             voters,
             canary: has_canary.then_some(canary),
             ending,
@@ -146,14 +145,6 @@ impl fmt::Display for Plan {
 
 fn etcdutl(etcd: &Path) -> PathBuf {
     etcd.with_file_name("etcdutl")
-}
-
-fn cluster_version(etcd: &Path) -> anyhow::Result<String> {
-    let output = Command::new(etcd).arg("--version").output().with_context(|| etcd.display().to_string())?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let release = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
-    let minor = release.and_then(|release| release.strip_prefix("3.")?.split('.').next());
-    Ok(format!("3.{}.0", minor.with_context(|| format!("{} --version reports no etcd 3", etcd.display()))?))
 }
 
 #[cfg(test)]

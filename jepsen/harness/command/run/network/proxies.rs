@@ -24,17 +24,11 @@ pub(crate) struct Proxies {
     tasks: JoinSet<()>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct State {
     links: Arc<watch::Sender<Links>>,
     /// The process of each member.
     processes: Arc<Mutex<BTreeMap<usize, u32>>>,
-}
-
-impl Default for State {
-    fn default() -> Self {
-        Self { links: Arc::new(watch::Sender::new(Links::new())), processes: Arc::default() }
-    }
 }
 
 impl Proxies {

@@ -13,6 +13,7 @@ use quorate_api::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 
+use crate::api::Method as _;
 use crate::run::connection::{Connection, was_never_sent};
 
 /// The timeout of a put, which is the default of etcdctl.
@@ -74,7 +75,7 @@ impl Load {
         loop {
             sleep(RECONNECT_INTERVAL).await;
             if !is_connected.load(Ordering::Relaxed) {
-                let answer = connection.ask::<()>("/etcdserverpb.KV/Range", read.clone(), TIMEOUT).await;
+                let answer = connection.ask(read.clone(), TIMEOUT).await;
                 is_connected.store(answer.is_ok(), Ordering::Relaxed);
             }
         }
@@ -99,7 +100,7 @@ impl Load {
                 sleep(RECONNECT_INTERVAL / 10).await;
                 continue;
             };
-            let Err(status) = connection.call("/etcdserverpb.KV/Put", request.clone()).await else { return Ok(()) };
+            let Err(status) = connection.call(pb::PutRequest::PATH, request.clone()).await else { return Ok(()) };
             // A status that the server sent has no source.
             if std::error::Error::source(&status).is_some() {
                 is_connected.store(false, Ordering::Relaxed);

@@ -2,7 +2,7 @@
 
 use quorate_core::request::{RangeRequest, RequestOp};
 
-use super::{Client, Step, guard, key_of, prefix_of, put, text};
+use super::{Client, Step, guard, prefix_of, put, text};
 
 const ACCOUNTS: u64 = 8;
 /// The initial balance of each account.
@@ -16,10 +16,7 @@ pub(super) async fn step(client: &mut Client) -> Step<()> {
     let from = client.draw(ACCOUNTS);
     let to = (from + 1 + client.draw(ACCOUNTS - 1)) % ACCOUNTS;
     let keys = [from, to].map(|account| format!("bank/{account}"));
-    let mut accounts = Vec::new();
-    for key in &keys {
-        accounts.push(client.range(RangeRequest::new(key_of(key))).await?.into_iter().next());
-    }
+    let accounts = [client.get(&keys[0]).await?, client.get(&keys[1]).await?];
     let balance = |at: usize| accounts[at].as_ref().map_or(BALANCE, |kv| text(&kv.value).parse().unwrap_or(BALANCE));
     let amount = i64::try_from(client.draw(10)).expect("small");
     let then = vec![

@@ -3,7 +3,6 @@
 
 use quorate_core::Revision;
 use quorate_core::request::{KeyRange, RangeRequest, RequestOp};
-use quorate_jepsen::history::{Op, Response};
 
 use super::{Client, Step, blob, delete, prefix_of, put, text};
 
@@ -33,9 +32,7 @@ async fn list(client: &mut Client) -> Step<()> {
     let mut request = RangeRequest { limit: PAGE, ..RangeRequest::new(prefix_of(PREFIX)) };
     let KeyRange::Bounded { end, .. } = request.range.clone() else { unreachable!("a prefix") };
     loop {
-        let Response::Range(page) = client.execute(Op::Range(request.clone())).await? else {
-            unreachable!("the response of a range")
-        };
+        let page = client.range(request.clone()).await?;
         let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
         request.revision.get_or_insert(page.revision);
         let start = blob(&(text(&last.key) + "\0"));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::Ttl;
-use quorate_jepsen::history::{Op, Response};
+use quorate_jepsen::history::Op;
 
 use super::{Client, Step};
 
@@ -11,19 +11,17 @@ use super::{Client, Step};
 const TTL: Ttl = Ttl(2);
 
 pub(super) async fn step(client: &mut Client) -> Step<()> {
-    let Response::LeaseGrant(lease, _) = client.execute(Op::LeaseGrant { id: None, ttl: TTL }).await? else {
-        unreachable!("the response of a grant")
-    };
+    let lease = client.grant(TTL).await?;
     let key = format!("lease/{}", client.draw(20));
     for _ in 0..client.draw(6) {
         let value = client.unique();
-        client.put(&key, value, Some(lease.id)).await?;
+        client.put(&key, value, Some(lease)).await?;
         tokio::time::sleep(Duration::from_millis(200)).await;
-        client.keep_alive(lease.id).await;
+        client.keep_alive(lease).await;
         client.get(&key).await?;
     }
     if client.draw(2) == 0 {
-        client.execute(Op::LeaseRevoke(lease.id)).await?;
+        client.execute(Op::LeaseRevoke(lease)).await?;
     }
     Ok(())
 }

@@ -9,10 +9,7 @@ const BYTES_MAX: usize = 300;
 
 pub(super) async fn step(client: &mut Client) -> Step<()> {
     let keys = [client.draw(3), 3 + client.draw(3)].map(|number| format!("list/{number}"));
-    let mut found = Vec::new();
-    for key in &keys {
-        found.push(client.get(key).await?);
-    }
+    let found = [client.get(&keys[0]).await?, client.get(&keys[1]).await?];
     let element = client.unique();
     let longer = |at: usize| match found[at].as_ref().map(|kv| text(&kv.value)) {
         Some(list) if list.len() < BYTES_MAX => format!("{list} {element}"),

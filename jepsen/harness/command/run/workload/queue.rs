@@ -1,8 +1,8 @@
 //! A queue whose items are each dequeued once. An item belongs to the client that deletes it.
 
-use quorate_core::request::{RangeRequest, RequestOp, SortOrder, SortTarget};
+use quorate_core::request::RequestOp;
 
-use super::{Client, Step, delete, prefix_of, text};
+use super::{Client, Step, delete, text};
 
 pub(super) async fn step(client: &mut Client) -> Step<()> {
     // Enqueue less often than dequeue. Otherwise the queue would keep growing.
@@ -11,13 +11,7 @@ pub(super) async fn step(client: &mut Client) -> Step<()> {
         client.put(&key, String::new(), None).await?;
         return Ok(());
     }
-    let oldest = RangeRequest {
-        limit: 1,
-        sort_order: SortOrder::Ascend,
-        sort_target: SortTarget::Create,
-        ..RangeRequest::new(prefix_of("queue/"))
-    };
-    while let Some(item) = client.range(oldest.clone()).await?.first() {
+    while let Some(item) = client.oldest("queue/").await? {
         let key = text(&item.key);
         if client.guarded(&[(&key, item.mod_revision)], vec![RequestOp::DeleteRange(delete(&key))]).await?.succeeded {
             break;

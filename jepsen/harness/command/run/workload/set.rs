@@ -15,7 +15,7 @@ pub(super) async fn step(client: &mut Client) -> Step<()> {
         client.guarded(&[(&key, Revision(0))], vec![RequestOp::Put(put(&key, String::new(), None))]).await?;
         return Ok(());
     }
-    let elements = client.range(RangeRequest::new(prefix_of("set/"))).await?;
+    let elements = client.range(RangeRequest::new(prefix_of("set/"))).await?.kvs;
     for kv in elements.iter().skip(ELEMENTS_MAX) {
         client.execute(Op::DeleteRange(delete(&text(&kv.key)))).await?;
     }

@@ -84,7 +84,6 @@ async fn watch(client: &mut Client, next: &mut i64) -> bool {
             if response.canceled {
                 *next = response.compact_revision;
             }
-            let is_canceled = response.canceled;
             let is_last = |event: &mvccpb::Event| event.kv.as_ref().is_some_and(|kv| kv.key == LAST_KEY);
             let is_over = response.events.iter().any(is_last);
             client.recorder.note(Event::Notify { watcher, response: response.encode_to_vec().into() });
@@ -93,7 +92,7 @@ async fn watch(client: &mut Client, next: &mut i64) -> bool {
                 client.recorder.note(Event::Unwatch { watcher });
                 return true;
             }
-            if is_canceled {
+            if response.canceled {
                 break;
             }
         }
