@@ -1,7 +1,7 @@
 //! Tests the applier on real files: when it makes its state durable, and what remains of an abandoned snapshot.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_core::auth::Author;
 use quorate_core::command::{Command, Origin};
@@ -18,6 +18,8 @@ use quorate_member::applier::io::Effects;
 use quorate_member::applier::{Applier, Config, FLUSH_BYTES, HistoryRead, Input, OpenError, Slices};
 use quorate_member::backend::Backend as _;
 use quorate_storage::fjall::{FjallBackends, Options};
+
+use crate::process::eventually;
 
 fn config() -> Config {
     let watch = watch::Config {
@@ -71,11 +73,7 @@ fn commands_that_write_no_rows_are_durable_after_a_bounded_number_of_bytes() {
             applier.run_turn(quorate_core::Instant(index.0), &mut inbox, &mut Effects::default()).unwrap();
         }
         assert_eq!(applier.applied(), index);
-        let until = Instant::now() + Duration::from_secs(30);
-        while applier.backend().durable() == before {
-            assert!(Instant::now() < until, "nothing was made durable in round {round}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        eventually(&format!("something is durable in round {round}"), || applier.backend().durable() != before);
         let behind = index.0 - applier.backend().durable().0;
         assert!(behind <= 3, "{behind} commands are left out");
     }
@@ -214,11 +212,7 @@ fn a_build_that_is_too_old_stops_and_leaves_the_data_to_a_newer_one() {
 
     let mut new = open(1, feature_level_max).unwrap();
     turn(&mut new, vec![Input::Apply(vec![raise(index, 99)])]).unwrap();
-    let until = Instant::now() + Duration::from_secs(30);
-    while new.backend().durable() < index {
-        assert!(Instant::now() < until, "nothing was made durable");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually("the state is durable", || new.backend().durable() >= index);
     let snapshot = SnapshotId { member: NodeId(2), boot_id: BootId(1), number: 1 };
     let read = turn(&mut new, vec![Input::ReadSnapshot { snapshot, to: NodeId(1) }]).unwrap().history.remove(0);
     let read = turn(&mut new, vec![read.run()]).unwrap();

@@ -9,16 +9,14 @@ use quorate_core::restore::AWAITED;
 use quorate_member::archive::{Source as _, read_timelines};
 
 use crate::auth::{secured, token, with};
-use crate::process::{Node, add, cluster, http_get, joiner, metric_in, run, wait_for};
+use crate::calls::get;
+use crate::process::{Node, add, cluster, http_get, joiner, metric_in, run, start_all, started_alone, wait_for};
 use crate::restore;
 
 const PUBLIC_KEY: &str = "age1w3yumte47nv0vhgwrtuxm4gcj5qttpq5z7axl92mwrrky2prfg7q7ju6r6";
 
 fn started(archive: &Path) -> Node {
-    let mut node = cluster(archive.parent().unwrap(), 1).remove(0);
-    node.add_flags(&["--bcrypt-cost=4", "--archive", archive.to_str().unwrap()]);
-    node.start_and_wait();
-    node
+    started_alone(archive.parent().unwrap(), &["--bcrypt-cost=4", "--archive", archive.to_str().unwrap()])
 }
 
 fn metric(node: &Node, name: &str) -> i64 {
@@ -105,19 +103,13 @@ async fn an_unwritable_archive_is_reported_and_does_not_stop_writes() {
     assert_eq!(node.log().matches("cannot update the archive").count(), 1);
 }
 
-fn lose_disk(node: &mut Node) {
-    node.kill();
-    fs::remove_dir_all(node.data_dir()).unwrap();
-}
-
 /// Starts a cluster of three, in which member `n` archives to `archives[n]`, and waits until it has written a key.
 async fn three(folder: &Path, archives: [&str; 3]) -> Vec<Node> {
     let mut nodes = cluster(folder, 3);
     for (node, archive) in nodes.iter_mut().zip(archives) {
         node.flag("--archive", folder.join(archive).to_str().unwrap());
-        node.start();
     }
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(&mut nodes);
     let revision = put(&nodes[0], "").await;
     wait_for("archiving", &nodes[0], async || nodes.iter().any(|it| metric(it, "restorable_revision") >= revision))
         .await;
@@ -125,8 +117,7 @@ async fn three(folder: &Path, archives: [&str; 3]) -> Vec<Node> {
 }
 
 async fn has_key(node: &Node) -> bool {
-    let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
-    node.kv().await.range(request).await.unwrap().into_inner().count == 1
+    node.kv().await.range(get("key")).await.unwrap().into_inner().count == 1
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,7 +127,7 @@ async fn an_empty_member_awaits_the_restore_of_a_cluster_that_its_archive_has_or
     let mut node = started(&archive);
     wait_at_least(&node, "restorable_revision", put(&node, "").await).await;
     let saved = restore::save(&node).await;
-    lose_disk(&mut node);
+    node.wipe();
     fs::rename(&archive, &away).unwrap();
     fs::write(&archive, "A file stands for an outage.").unwrap();
     node.start();
@@ -154,7 +145,7 @@ async fn an_empty_member_awaits_the_restore_of_a_cluster_that_its_archive_has_or
     assert!(has_key(&node).await);
     wait_at_least(&node, "restorable_revision", revision).await;
 
-    lose_disk(&mut node);
+    node.wipe();
     node.flag("--initial-cluster-token", "another");
     node.start_and_wait();
     assert!(!has_key(&node).await);
@@ -164,7 +155,7 @@ async fn an_empty_member_awaits_the_restore_of_a_cluster_that_its_archive_has_or
 async fn empty_members_wait_for_one_that_has_data() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = three(folder.path(), ["archive"; 3]).await;
-    lose_disk(&mut nodes[0]);
+    nodes[0].wipe();
     nodes[1..].iter_mut().for_each(Node::kill);
     nodes[0].start();
     nodes[0].wait_log("has this cluster's history");
@@ -172,7 +163,7 @@ async fn empty_members_wait_for_one_that_has_data() {
     nodes.iter_mut().for_each(|node| node.wait_ready(2));
     assert!(has_key(&nodes[0]).await);
 
-    nodes.iter_mut().for_each(lose_disk);
+    nodes.iter_mut().for_each(Node::wipe);
     nodes.iter_mut().for_each(Node::start);
     nodes.iter().for_each(|node| node.wait_log("has this cluster's history"));
     nodes.iter_mut().for_each(|node| node.wait_ready(3));
@@ -190,7 +181,7 @@ async fn the_first_member_of_a_grown_cluster_is_rebuilt() {
         node.start_and_wait();
         node.wait_counts();
     }
-    lose_disk(&mut first);
+    first.wipe();
     first.start_and_wait();
     assert!(has_key(&first).await);
 }

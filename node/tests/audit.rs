@@ -15,13 +15,11 @@ use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use serde_json::{Value, json};
 
 use crate::auth::{secured, token, unary, with};
-use crate::process::{Node, TIMEOUT, cluster, http_get, run, wait_for};
+use crate::calls::get;
+use crate::process::{Node, TIMEOUT, cluster, http_get, run, start_all, started_alone, wait_for};
 
 fn started(log: &Path, flags: &[&str]) -> Node {
-    let mut node = cluster(log.parent().unwrap(), 1).remove(0);
-    node.add_flags(&[&["--bcrypt-cost=4", "--audit-log", log.to_str().unwrap()], flags].concat());
-    node.start_and_wait();
-    node
+    started_alone(log.parent().unwrap(), &[&["--bcrypt-cost=4", "--audit-log", log.to_str().unwrap()], flags].concat())
 }
 
 /// Sends a request such as `PUT /v2/keys/a`, and waits for its reply.
@@ -93,7 +91,7 @@ async fn writes_logins_and_denials_are_recorded_without_secrets() {
     kv.put(with(&root, pb::PutRequest { lease: 9, ..put("b") })).await.unwrap_err();
 
     // Permitted reads, probes and health checks leave no record.
-    let range = pb::RangeRequest { key: "y".into(), ..Default::default() };
+    let range = get("y");
     kv.range(with(&root, range.clone())).await.unwrap();
     kv.range(quorate_member::client::probe_request()).await.unwrap_err();
     http_get(node.client_port, "/health");
@@ -190,7 +188,7 @@ async fn an_abandoned_write_has_an_unknown_result() {
     let folder = tempfile::tempdir().unwrap();
     let (log, mut nodes) = (folder.path().join("audit.log"), cluster(folder.path(), 2));
     nodes[0].flag("--audit-log", log.to_str().unwrap());
-    crate::snapshot::started(&mut nodes, 1);
+    start_all(&mut nodes);
     nodes[1].pause();
     let mut kv = nodes[0].kv().await;
     wait_for("no record", &nodes[0], async || {

@@ -29,7 +29,8 @@ use quorate_server::grpc::METHODS;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::process::{Node, cluster, http_get, wait_for};
+use crate::calls::{get, op, put, watch_key};
+use crate::process::{Node, cluster, http_get, start_all, started, wait_for};
 
 /// The status of a call: gRPC's code and etcd's text.
 type Expected = (Code, &'static str);
@@ -77,18 +78,6 @@ fn permission(perm_type: authpb::permission::Type, key: &'static str, range_end:
     authpb::Permission { perm_type: perm_type.into(), key: key.into(), range_end: range_end.into() }
 }
 
-fn put(key: &'static str, value: &'static str) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
-}
-
-fn get(key: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.into(), ..Default::default() }
-}
-
-fn op(request: pb::request_op::Request) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
-}
-
 /// Users as in [`CALLERS`], each with the password `<name>-password`; `a` on lease 7; authentication is on.
 pub(crate) async fn secured(nodes: &[Node]) {
     let channel = nodes[0].channel().await;
@@ -110,21 +99,11 @@ pub(crate) async fn secured(nodes: &[Node]) {
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 }
 
-fn started(folder: &tempfile::TempDir, size: usize) -> Vec<Node> {
-    let mut nodes = cluster(folder.path(), size);
-    for node in &mut nodes {
-        node.flag("--bcrypt-cost", "4");
-        node.start();
-    }
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    nodes
-}
-
 /// A role is stored in one piece, so its size is limited.
 #[tokio::test(flavor = "multi_thread")]
 async fn permissions_are_refused_before_they_are_too_large_to_store() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 1);
+    let mut nodes = started(&folder, 1, &["--bcrypt-cost=4"]);
     let mut auth = AuthClient::new(nodes[0].channel().await);
     auth.role_add(pb::AuthRoleAddRequest { name: "r".into() }).await.unwrap();
     let grant = |key: u8, bytes| pb::AuthRoleGrantPermissionRequest {
@@ -146,8 +125,7 @@ async fn permissions_are_refused_before_they_are_too_large_to_store() {
     assert_eq!(taken, 2);
     assert!(outcomes[taken..].iter().all(|outcome| *outcome == too_large));
     nodes[0].kill();
-    nodes[0].start();
-    nodes[0].wait_ready(2);
+    nodes[0].start_and_wait();
     let role = unary(nodes[0].channel().await, "", pb::AuthRoleGetRequest { role: "r".into() }).await.unwrap();
     assert_eq!(role.perm.len(), taken);
 }
@@ -155,7 +133,7 @@ async fn permissions_are_refused_before_they_are_too_large_to_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn observe_ends_when_the_caller_loses_the_permission() {
     let directory = tempfile::tempdir().unwrap();
-    let nodes = started(&directory, 1);
+    let nodes = started(&directory, 1, &["--bcrypt-cost=4"]);
     secured(&nodes).await;
     let (root, reader) = (token(&nodes[0], "root").await.unwrap(), token(&nodes[0], "reader").await.unwrap());
     let channel = nodes[0].channel().await;
@@ -314,7 +292,7 @@ const ELSEWHERE: &[&str] = &[
 #[tokio::test(flavor = "multi_thread")]
 async fn every_call_is_authorized() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(&folder, 1);
+    let nodes = started(&folder, 1, &["--bcrypt-cost=4"]);
     secured(&nodes).await;
     let mut tokens = vec![String::new(), "bad.1".to_owned()];
     for caller in &CALLERS[2..] {
@@ -336,7 +314,7 @@ async fn every_call_is_authorized() {
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_are_authorized_like_calls() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(&folder, 1);
+    let nodes = started(&folder, 1, &["--bcrypt-cost=4"]);
     secured(&nodes).await;
     let channel = nodes[0].channel().await;
     for (column, caller) in CALLERS.into_iter().enumerate() {
@@ -428,7 +406,7 @@ async fn streams_are_authorized_like_calls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_accepts_a_token() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
+    let mut nodes = started(&folder, 3, &["--bcrypt-cost=4"]);
     let off = (Code::FailedPrecondition, "etcdserver: authentication is not enabled".to_owned());
     assert_eq!(outcome(token(&nodes[0], "root").await), off);
     // Tokens are ignored while authentication is off.
@@ -493,8 +471,7 @@ async fn every_member_accepts_a_token() {
 
     // A restart forgets sessions, not users.
     nodes[1].terminate();
-    nodes[1].start();
-    nodes[1].wait_ready(2);
+    nodes[1].start_and_wait();
     let refused = outcome(unary(nodes[1].channel().await, &root, get("a")).await);
     assert_eq!(refused, (INVALID.0, INVALID.1.to_owned()));
     let again = token(&nodes[1], "root").await.unwrap();
@@ -511,7 +488,7 @@ async fn every_member_accepts_a_token() {
 #[ignore = "slow: makes thousands of requests"]
 async fn a_change_of_roles_does_not_fail_requests_of_other_users() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(&folder, 3);
+    let nodes = started(&folder, 3, &["--bcrypt-cost=4"]);
     secured(&nodes).await;
     let root = token(&nodes[0], "root").await.unwrap();
     let writer = token(&nodes[1], "writer").await.unwrap();
@@ -551,8 +528,7 @@ async fn a_stream_ends_when_its_signed_token_expires() {
     let mut nodes = cluster(folder.path(), 1);
     nodes[0].flag("--bcrypt-cost", "4");
     nodes[0].flag("--auth-token", &format!("jwt,sign-method=HS256,priv-key={},ttl=2s", secret.display()));
-    nodes[0].start();
-    nodes[0].wait_ready(1);
+    nodes[0].start_and_wait();
     secured(&nodes).await;
     let token = token(&nodes[0], "writer").await.unwrap();
     let (sender, requests) = tokio::sync::mpsc::channel(4);
@@ -595,9 +571,7 @@ async fn first_anonymous_calls(node: &Node) -> ((Code, String), Result<pb::Watch
     let read =
         async { outcome(unary(node.channel().await, "", pb::RangeRequest { serializable: true, ..get("a") }).await) };
     let watch = async {
-        let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
-        let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
-        let mut responses = WatchClient::new(node.channel().await).watch(tokio_stream::iter([create])).await?;
+        let mut responses = WatchClient::new(node.channel().await).watch(tokio_stream::iter([watch_key("a")])).await?;
         Ok(responses.get_mut().message().await?.expect("a response"))
     };
     tokio::join!(read, watch)
@@ -608,7 +582,7 @@ async fn first_anonymous_calls(node: &Node) -> ((Code, String), Result<pb::Watch
 #[ignore = "slow: makes thousands of requests"]
 async fn a_member_that_applies_its_log_again_serves_nobody_from_before_authentication() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
+    let mut nodes = started(&folder, 3, &["--bcrypt-cost=4"]);
     let kv = nodes[0].kv().await;
     for _ in 0..10 {
         let puts = (0..500).map(|_| async { kv.clone().put(put("a", "0")).await.unwrap() });
@@ -627,7 +601,7 @@ async fn a_member_that_applies_its_log_again_serves_nobody_from_before_authentic
 #[ignore = "slow: waits for timeouts"]
 async fn a_member_with_a_new_disk_serves_nobody_before_it_has_caught_up() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
+    let mut nodes = started(&folder, 3, &["--bcrypt-cost=4"]);
     secured(&nodes).await;
     nodes.iter_mut().for_each(Node::kill);
     std::fs::remove_dir_all(nodes[2].data_dir()).unwrap();
@@ -640,7 +614,7 @@ async fn a_member_with_a_new_disk_serves_nobody_before_it_has_caught_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_authentication_is_live_without_a_quorum() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
+    let mut nodes = started(&folder, 3, &["--bcrypt-cost=4"]);
     secured(&nodes).await;
     token(&nodes[0], "root").await.unwrap();
     nodes[1..].iter_mut().for_each(Node::kill);
@@ -655,7 +629,7 @@ async fn a_member_with_authentication_is_live_without_a_quorum() {
 #[ignore = "slow: starts many processes"]
 async fn a_former_leader_accepts_new_tokens_after_its_log_tail_was_replaced() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
+    let mut nodes = started(&folder, 3, &["--bcrypt-cost=4"]);
     secured(&nodes).await;
     let leads = |node: &Node| http_get(node.client_port, "/metrics").contains("\netcd_server_is_leader 1");
     let leader = nodes.iter().position(leads).unwrap();
@@ -668,10 +642,8 @@ async fn a_former_leader_accepts_new_tokens_after_its_log_tail_was_replaced() {
         () = wait_for("it keeps leading alone", &nodes[0], async || !leads(&nodes[0])) => {}
     }
     nodes[0].kill();
-    nodes[1..].iter_mut().for_each(Node::start);
-    nodes[1..].iter_mut().for_each(|node| node.wait_ready(2));
-    nodes[0].start();
-    nodes[0].wait_ready(2);
+    start_all(&mut nodes[1..]);
+    nodes[0].start_and_wait();
     let new = token(&nodes[0], "root").await.unwrap();
     assert_eq!(unary(nodes[0].channel().await, &new, get("a")).await.unwrap().kvs[0].value, "1");
     assert_eq!(outcome(unary(nodes[0].channel().await, &root, get("a")).await).0, INVALID.0);

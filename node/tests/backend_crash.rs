@@ -21,6 +21,8 @@ use quorate_launcher::programs;
 use quorate_member::backend::{Backend, Backends, Filling};
 use quorate_storage::fjall::{FjallBackend, FjallBackends, Options};
 
+use crate::process::eventually;
+
 const GENERATION: Generation = Generation(3);
 const OPTIONS: Options = Options { memtable_bytes: 48 << 10, cache_bytes: 1 << 20 };
 const APPLIED: &[u8] = b"applied";
@@ -232,11 +234,7 @@ fn torture(seed: u64) {
         }
         assert_rows(&backend, &model, "after more batches");
         backend.flush().unwrap();
-        let patience = Instant::now() + Duration::from_secs(60);
-        while backend.durable() < LogIndex(last) {
-            assert!(Instant::now() < patience, "nothing is flushed");
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        eventually("everything is flushed", || backend.durable() >= LogIndex(last));
         backend.defragment().unwrap()().unwrap();
         assert_rows(&backend, &model, "after compaction");
         drop(backend);
@@ -290,11 +288,7 @@ fn a_generation_can_be_opened_once_it_is_complete() {
     assert_eq!(applied(&reader), LogIndex(1));
     assert!(folder.path().join("0").is_dir());
     drop(reader);
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while folder.path().join("0").exists() {
-        assert!(Instant::now() < deadline, "the old generation is not removed");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    eventually("the old generation is removed", || !folder.path().join("0").exists());
     assert!(!folder.path().join("1").exists());
 }
 

@@ -6,7 +6,6 @@ use prost::Message;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -14,8 +13,9 @@ use tokio_stream::StreamExt as _;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::calls::{create_watch, watch_key};
 use crate::http2::{Client, END_STREAM, message, open};
-use crate::process::{Node, cluster, http_get, metric_in, wait_for};
+use crate::process::{Node, http_get, metric_in, started_alone, wait_for};
 use crate::proxy::Proxy;
 
 const MIB: usize = 1 << 20;
@@ -25,10 +25,7 @@ const WAITING: &str = r#"quorate_waiting_calls{queue="replies"}"#;
 /// Starts a member with a budget of `mebibytes`, and stores `keys` values of 1 MiB under `k00`, `k01` and so on.
 async fn start(mebibytes: usize, keys: usize) -> (TempDir, Node, KvClient<Channel>) {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = cluster(directory.path(), 1).remove(0);
-    node.flag("--memory-budget-bytes", &(mebibytes * MIB).to_string());
-    node.start();
-    node.wait_ready(1);
+    let node = started_alone(&directory, &[&format!("--memory-budget-bytes={}", mebibytes * MIB)]);
     let mut kv = node.kv().await.max_decoding_message_size(usize::MAX);
     for key in 0..keys {
         kv.put(put(key)).await.unwrap();
@@ -159,7 +156,7 @@ async fn watchers_that_do_not_read_fall_behind_and_lose_nothing() {
     let mut streams = Vec::new();
     for _ in 0..3 {
         let create = pb::WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let create = create_watch(create);
         let mut watch = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
         let mut stream = watch.watch(tokio_stream::once(create)).await.unwrap().into_inner();
         assert!(stream.message().await.unwrap().unwrap().created);
@@ -192,8 +189,7 @@ async fn calls_and_other_watches_are_served_on_the_connection_of_a_paused_watch(
         let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{}", node.client_port)).unwrap();
         let channel = endpoint.initial_stream_window_size(64 << 10).connect().await.unwrap();
         let watch = async |key: &'static str| {
-            let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
-            let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            let create = watch_key(key);
             let mut client = WatchClient::new(channel.clone());
             let mut stream = client.watch(tokio_stream::once(create)).await.unwrap().into_inner();
             assert!(stream.message().await.unwrap().unwrap().created);

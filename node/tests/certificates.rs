@@ -1,7 +1,7 @@
 //! Tests which certificates the flags allow, and that Quorate accepts the same certificates as etcd.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_core::rng::Rng;
 use quorate_launcher::{Process, programs};
@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tower_service::Service as _;
 
 use crate::authority::{Authority, connector, flags};
-use crate::process::{Node, cluster_of, free_port, wait_for};
+use crate::process::{Node, cluster_of, eventually, free_port, start_all, wait_for};
 use crate::proxy::Proxy;
 
 /// Whether a server on this port completes a handshake with `connector`. In TLS 1.2 it verifies the client before that.
@@ -32,8 +32,7 @@ fn tls12(files: &Files) -> Connector {
 fn serving(folder: &Path, server: &Files, more: &[(&'static str, String)]) -> Node {
     let mut node = cluster_of(folder, 1, "http", &[flags("", server, true), more.to_vec()].concat()).remove(0);
     node.flag("--listen-client-urls", &format!("https://127.0.0.1:{}", node.client_port));
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     node
 }
 
@@ -63,10 +62,8 @@ async fn names_and_revoked_certificates_are_checked() {
     assert_eq!(error, "remote error: tls: revoked certificate");
     // Another one is revoked, and the first is trusted again.
     std::fs::write(&list, ours.revoke(&[201]).pem().unwrap()).unwrap();
-    let until = Instant::now() + Duration::from_secs(30);
-    while is_accepted(node.client_port, second.clone()).await.is_ok() {
-        assert!(Instant::now() < until, "{}", node.log());
-    }
+    let is_refused = async || is_accepted(node.client_port, second.clone()).await.is_err();
+    wait_for("the client is still accepted", &node, is_refused).await;
     is_accepted(node.client_port, first).await.unwrap();
 }
 
@@ -92,11 +89,7 @@ async fn a_revocation_ends_the_open_connections_of_that_certificate() {
     }
     for (serial, client) in [(201, 1), (100, 2)] {
         std::fs::write(&list, ours.revoke(&[serial]).pem().unwrap()).unwrap();
-        let until = Instant::now() + Duration::from_secs(30);
-        while is_answered(&mut clients[client].1).await {
-            assert!(Instant::now() < until, "{}", node.log());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait_for("the client is still answered", &node, async || !is_answered(&mut clients[client].1).await).await;
         assert!(is_answered(&mut clients[0].1).await);
     }
 }
@@ -210,8 +203,7 @@ async fn a_file_says_which_common_names_clients_may_have() {
     );
     std::fs::write(&file, config).unwrap();
     node.replace_flags(vec![format!("--config-file={}", file.display())]);
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     for (name, is_allowed) in [("operator", true), ("Doe, Jane", true), ("Doe", false), ("guest", false)] {
         let accepted = is_accepted(node.client_port, tls12(&ours.sign(name, |_| {}))).await;
         assert_eq!(accepted.is_ok(), is_allowed, "{name}: {accepted:?}");
@@ -224,15 +216,13 @@ async fn members_serve_with_certificates_that_they_generate() {
     let folder = tempfile::tempdir().unwrap();
     let more = ["--auto-tls", "--peer-auto-tls"].map(|flag| (flag, String::new()));
     let mut nodes = cluster_of(folder.path(), 2, "https", &more);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(&mut nodes);
     let fixtures = nodes[0].data_dir().join("fixtures");
     let generated = std::fs::read(fixtures.join("client/cert.pem")).unwrap();
     let trusted = Files { trusted_ca: Some(fixtures.join("client/cert.pem")), ..Files::default() };
     is_accepted(nodes[0].client_port, connector(&trusted)).await.unwrap();
     nodes[0].terminate();
-    nodes[0].start();
-    nodes[0].wait_ready(2);
+    nodes[0].start_and_wait();
     assert_eq!(std::fs::read(fixtures.join("client/cert.pem")).unwrap(), generated);
     assert!(fixtures.join("peer/key.pem").exists());
 }
@@ -357,11 +347,7 @@ async fn certificates_are_judged_as_by_etcd() {
         .arg(folder.path().join("etcd"));
     let mut process = Process::new("etcd", folder.path().join("etcd.log"));
     process.start(&mut command).unwrap();
-    let until = Instant::now() + Duration::from_secs(60);
-    while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
-        assert!(Instant::now() < until, "etcd does not start");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually("etcd listens", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
     let mut accepted = 0;
     let mut different = Vec::new();
     for (case, (files, _, told)) in chains.iter().enumerate() {

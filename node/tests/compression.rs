@@ -4,22 +4,15 @@ use std::fs;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
-use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use crate::process::{Node, cluster, http_get, joiner, unpack, wait_for};
-
-pub(crate) fn metric(node: &Node, name: &str) -> u64 {
-    let page = http_get(node.client_port, "/metrics");
-    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
-}
+use crate::budget::metric;
+use crate::process::{Node, cluster, joiner, started_alone, unpack, wait_for};
 
 /// Checks that `node` reports data format 2, and that its format file names it.
 pub(crate) async fn check_format(node: &Node) {
     wait_for("the format is measured", node, async || metric(node, "quorate_data_format") > 0).await;
     assert_eq!(metric(node, "quorate_data_format"), 2);
-    let flags = node.flags();
-    let data_dir = &flags[flags.iter().rposition(|flag| flag == "--data-dir").unwrap() + 1];
-    let text = fs::read_to_string(format!("{data_dir}/member/format")).unwrap();
+    let text = fs::read_to_string(format!("{}/member/format", node.flag_value("--data-dir"))).unwrap();
     assert_eq!(text, "quorate data directory, format 2\nfeatures:\n");
 }
 
@@ -31,15 +24,12 @@ async fn put(node: &Node, bytes: usize) -> i64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_compresses_and_reports_the_size_that_etcd_would() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.add_flags(&["--snapshot-count=1"]);
-    node.start_and_wait();
+    let node = started_alone(folder.path(), &["--snapshot-count=1"]);
     check_format(&node).await;
-    let mut maintenance = MaintenanceClient::new(node.channel().await);
     for _ in 0..8 {
         let revision = put(&node, 500_000).await;
         node.kv().await.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
-        let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
+        let status = node.status().await;
         assert!((status.db_size_in_use..1_010_000).contains(&status.db_size), "{status:?}");
     }
     node.flush().await;
@@ -50,9 +40,7 @@ async fn a_new_cluster_compresses_and_reports_the_size_that_etcd_would() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_threshold_for_a_defragmentation_at_startup_counts_uncompressed_bytes() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.add_flags(&["--snapshot-count=1", "--bootstrap-defrag-threshold-megabytes=1"]);
-    node.start_and_wait();
+    let mut node = started_alone(folder.path(), &["--snapshot-count=1", "--bootstrap-defrag-threshold-megabytes=1"]);
     check_format(&node).await;
     put(&node, 1_400_000).await;
     node.flush().await;

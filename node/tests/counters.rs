@@ -6,15 +6,15 @@ use std::path::Path;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::quorate::quota::v1::SetQuotaRequest;
-use quorate_launcher::programs::command;
 use quorate_storage::restore::{Restore, restore};
 use tokio_stream::StreamExt as _;
 
 use crate::auth::{secured, token, unary};
-use crate::process::{Node, cluster};
-use crate::snapshot::{plan, save, started};
+use crate::calls::{create_watch, get, put};
+use crate::datadir::files::copy;
+use crate::process::{Node, cluster, start_all};
+use crate::snapshot::{plan, save};
 use crate::v2::{keys, with_v2};
 
 /// The positions that a client has reached.
@@ -25,16 +25,14 @@ struct Seen {
 }
 
 async fn write(node: &Node) -> Seen {
-    let put = pb::PutRequest { key: "k".into(), ..Default::default() };
-    let revision = node.kv().await.put(put).await.unwrap().into_inner().header.unwrap().revision;
+    let revision = node.kv().await.put(put("k", "")).await.unwrap().into_inner().header.unwrap().revision;
     Seen { revision, v2_index: keys(node, "PUT /k", "value=1")["node"]["modifiedIndex"].as_u64().unwrap() }
 }
 
 /// Checks that the watches of both APIs fail if they resume after `seen`. Returns the positions after another write.
 async fn assert_watches_fail(node: &Node, seen: Seen) -> Seen {
     let create = pb::WatchCreateRequest { key: "k".into(), start_revision: seen.revision + 1, ..Default::default() };
-    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    let requests = tokio_stream::once(create_watch(create)).chain(tokio_stream::pending());
     let mut responses = WatchClient::new(node.channel().await).watch(requests).await.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);
     let now = write(node).await;
@@ -43,10 +41,6 @@ async fn assert_watches_fail(node: &Node, seen: Seen) -> Seen {
     assert_eq!((response.canceled, response.compact_revision), (true, now.revision - 1));
     assert_eq!(keys(node, &format!("GET /k?wait=true&waitIndex={}", seen.v2_index + 1), "")["errorCode"], 401);
     now
-}
-
-fn copy(from: &Path, to: &Path) {
-    assert!(command("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 fn restore_all(nodes: &mut [Node], file: &Path, bump: Option<u64>) {
@@ -71,8 +65,7 @@ async fn a_sole_member_keeps_its_counters_unless_it_is_forced_from_a_copy() {
     assert_eq!((seen.revision, seen.v2_index), (3, 5));
 
     let force_copy = |node: &mut Node| {
-        node.kill();
-        fs::remove_dir_all(node.data_dir()).unwrap();
+        node.wipe();
         copy(&old, &node.data_dir());
         node.start_and_wait();
     };
@@ -94,7 +87,7 @@ async fn a_sole_member_keeps_its_counters_unless_it_is_forced_from_a_copy() {
 async fn members_that_are_restored_again_reuse_no_counter() {
     let folder = tempfile::tempdir().unwrap();
     let (mut nodes, file) = (with_v2(cluster(folder.path(), 2), &[]), folder.path().join("backup.db"));
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     let mut seen = write(&nodes[0]).await;
     // The second backup has a revision from the clock, and is restored twice.
     for starts in 2..=4 {
@@ -107,7 +100,7 @@ async fn members_that_are_restored_again_reuse_no_counter() {
             save(&nodes[0], &file).await;
         }
         restore_all(&mut nodes, &file, None);
-        started(&mut nodes, starts);
+        start_all(&mut nodes);
         seen = assert_watches_fail(&nodes[starts % 2], seen).await;
     }
 }
@@ -130,7 +123,7 @@ async fn a_signed_token_from_before_a_restore_ends_with_a_new_password() {
     nodes[0].start_and_wait();
     secured(&nodes).await;
     let (channel, new) = (nodes[0].channel().await, token(&nodes[0], "root").await.unwrap());
-    let read = || pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let read = || get("k");
     unary(channel.clone(), &new, read()).await.unwrap();
     let refusal = unary(channel, &old, read()).await.unwrap_err();
     assert_eq!(refusal.message(), "etcdserver: revision of auth store is old");

@@ -9,14 +9,7 @@ use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::quorate::peer::v1::MembersRequest;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 
-use crate::process::{Node, add, cluster, joiner, wait_for};
-
-fn started(folder: &tempfile::TempDir, size: usize) -> Vec<Node> {
-    let mut nodes = cluster(folder.path(), size);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    nodes
-}
+use crate::process::{Node, add, joiner, started, wait_for};
 
 async fn put(node: &Node, key: &str, value: &str) {
     let request = pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
@@ -39,13 +32,8 @@ async fn get(node: &Node, key: &str) -> Option<String> {
     found.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
 }
 
-async fn members(node: &Node) -> Vec<pb::Member> {
-    let mut client = ClusterClient::new(node.channel().await);
-    client.member_list(pb::MemberListRequest { linearizable: true }).await.unwrap().into_inner().members
-}
-
 async fn id_of(name: &str, by: &Node) -> u64 {
-    members(by).await.iter().find(|member| member.name == name).expect("a member").id
+    by.members().await.iter().find(|member| member.name == name).expect("a member").id
 }
 
 /// The number of voters of each active configuration, as `node` says.
@@ -92,14 +80,13 @@ async fn moves(nodes: &mut [Node], n: usize) {
     let update = pb::MemberUpdateRequest { id, peer_ur_ls: vec![nodes[n].peer_url()] };
     ClusterClient::new(nodes[by].channel().await).member_update(update).await.unwrap();
     nodes[n].kill();
-    nodes[n].start();
-    nodes[n].wait_ready(2);
+    nodes[n].start_and_wait();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_member_does_not_discard_the_only_copy_after_a_move() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 1);
+    let mut nodes = started(&folder, 1, &[]);
     moves(&mut nodes, 0).await;
     put_before_last_sync(&nodes[0], "a-value-of-some-length").await;
     nodes[0].kill();
@@ -110,35 +97,29 @@ async fn a_single_member_does_not_discard_the_only_copy_after_a_move() {
     assert!(nodes[0].log().contains("damaged record at byte offset"), "{}", nodes[0].log());
     assert_eq!((names(&nodes[0], "wal"), names(&nodes[0], "kv"), names(&nodes[0], "")), before);
     flip(&nodes[0], "a-value-of-some-length");
-    nodes[0].start();
-    nodes[0].wait_ready(3);
+    nodes[0].start_and_wait();
     assert_eq!(get(&nodes[0], "k").await.as_deref(), Some("a-value-of-some-length"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_keeps_its_id_and_its_old_state_when_it_is_restored_after_a_move() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
-    let before = members(&nodes[0]).await;
+    let mut nodes = started(&folder, 3, &[]);
+    let before = nodes[0].members().await;
     moves(&mut nodes, 2).await;
     put_before_last_sync(&nodes[2], "a-value-of-some-length").await;
     nodes[2].kill();
     let former = names(&nodes[2], "kv");
     flip(&nodes[2], "a-value-of-some-length");
-    nodes[2].start();
-    nodes[2].wait_ready(3);
+    nodes[2].start_and_wait();
     assert!(nodes[2].log().contains("the write-ahead log is damaged and was moved aside"), "{}", nodes[2].log());
     assert_eq!(names(&nodes[2], "kv.damaged-1"), former);
     let trusted = async || nodes[2].log().matches(r#""recovery-state":"Normal""#).count() >= 3;
     wait_for("it is not readmitted", &nodes[2], trusted).await;
     nodes[0].kill();
-    wait_for("its vote does not count", &nodes[2], async || {
-        let request = pb::PutRequest { key: "x".into(), ..Default::default() };
-        nodes[2].kv().await.put(request).await.is_ok()
-    })
-    .await;
+    wait_for("its vote does not count", &nodes[2], async || nodes[2].write("x").await.is_ok()).await;
     let ids = |members: &[pb::Member]| members.iter().map(|member| member.id).collect::<Vec<_>>();
-    assert_eq!(ids(&members(&nodes[2]).await), ids(&before));
+    assert_eq!(ids(&nodes[2].members().await), ids(&before));
 }
 
 /// Its log is damaged. The member list shows three voters, but the third one never started and does not vote yet.
@@ -146,11 +127,10 @@ async fn a_member_keeps_its_id_and_its_old_state_when_it_is_restored_after_a_mov
 #[ignore = "slow: waits for timeouts"]
 async fn a_joined_member_goes_by_the_active_voters_and_not_by_the_member_list() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 1);
+    let mut nodes = started(&folder, 1, &[]);
     let (mut second, mut third) = (joiner(folder.path(), 2), joiner(folder.path(), 3));
     add(&nodes[0], &mut second, false).await;
-    second.start();
-    second.wait_ready(1);
+    second.start_and_wait();
     wait_for("it does not get its vote", &second, async || active_configs(&second).await == [2]).await;
     let mut members = add(&nodes[0], &mut third, false).await.members;
     members.iter_mut().filter(|it| it.name.is_empty()).for_each(|it| it.name.clone_from(&third.name));
@@ -167,36 +147,23 @@ async fn a_joined_member_goes_by_the_active_voters_and_not_by_the_member_list() 
 
     // Once the third one votes, the second one can be restored.
     flip(&second, "a-value-of-some-length");
-    second.start();
-    second.wait_ready(2);
-    third.start();
-    third.wait_ready(1);
+    second.start_and_wait();
+    third.start_and_wait();
     wait_for("it does not get its vote", &third, async || active_configs(&second).await == [3]).await;
     put_before_last_sync(&second, "a-value-of-other-length").await;
     second.kill();
     flip(&second, "a-value-of-other-length");
-    second.start();
-    second.wait_ready(3);
+    second.start_and_wait();
     assert!(second.log().contains("the write-ahead log is damaged and was moved aside"), "{}", second.log());
     let trusted = async || second.log().matches(r#""recovery-state":"Normal""#).count() >= 3;
     wait_for("it is not readmitted", &second, trusted).await;
     nodes[0].kill();
-    wait_for("its vote does not count", &second, async || {
-        let request = pb::PutRequest { key: "x".into(), ..Default::default() };
-        second.kv().await.put(request).await.is_ok()
-    })
-    .await;
+    wait_for("its vote does not count", &second, async || second.write("x").await.is_ok()).await;
 }
 
 /// Members whose logs are compacted, and whose applied state is on disk.
 async fn compacted(folder: &tempfile::TempDir, size: usize) -> Vec<Node> {
-    let mut nodes = cluster(folder.path(), size);
-    for node in &mut nodes {
-        node.flag("--snapshot-count", "1");
-        node.flag("--snapshot-catchup-entries", "3");
-        node.start();
-    }
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    let nodes = started(folder, size, &["--snapshot-count=1", "--snapshot-catchup-entries=3"]);
     for n in 0..20 {
         put(&nodes[0], &format!("k{n}"), "v").await;
     }
@@ -223,19 +190,6 @@ fn loses_state(node: &mut Node) {
     }
 }
 
-fn wipe(node: &mut Node) {
-    node.kill();
-    fs::remove_dir_all(node.data_dir()).unwrap();
-}
-
-async fn eventually_put(node: &Node, key: &str) {
-    wait_for("nothing is written", node, async || {
-        let request = pb::PutRequest { key: key.to_owned().into(), ..Default::default() };
-        node.kv().await.put(request).await.is_ok()
-    })
-    .await;
-}
-
 const WAITS: &str = "this member has its log but no applied state";
 const ENDED: &str = "starting over as a recovering member";
 
@@ -249,15 +203,15 @@ fn count(node: &Node, text: &str) -> usize {
 async fn a_member_without_its_state_keeps_its_log_until_the_others_can_do_without_it() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = compacted(&folder, 3).await;
-    wipe(&mut nodes[2]);
-    eventually_put(&nodes[0], "two are left").await;
+    nodes[2].wipe();
+    nodes[0].eventually_write("two are left").await;
     tokio::time::sleep(Duration::from_secs(1)).await; // Who was heard a moment ago counts as there.
     loses_state(&mut nodes[1]);
     let former = names(&nodes[1], "kv");
     nodes[1].start();
     wait_for("it does not wait", &nodes[1], async || count(&nodes[1], WAITS) > 0).await;
     nodes[1].wait_log("is marked as damaged: by a test");
-    eventually_put(&nodes[0], "it votes and stores").await;
+    nodes[0].eventually_write("it votes and stores").await;
     let request = pb::RangeRequest { key: "k1".into(), serializable: true, ..Default::default() };
     assert_eq!(nodes[1].kv().await.range(request).await.unwrap_err().message(), "etcdserver: server stopped");
     // Neither a restart nor time changes anything.
@@ -266,8 +220,7 @@ async fn a_member_without_its_state_keeps_its_log_until_the_others_can_do_withou
     wait_for("it does not wait", &nodes[1], async || count(&nodes[1], WAITS) > 1).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(count(&nodes[1], ENDED), 0, "{}", nodes[1].log());
-    nodes[2].start();
-    nodes[2].wait_ready(2);
+    nodes[2].start_and_wait();
     wait_for("it is not excluded", &nodes[1], async || count(&nodes[1], ENDED) == 1).await;
     nodes[1].wait_log("another member reports that the cluster has excluded this incarnation");
     nodes[1].wait_ready(2);
@@ -275,9 +228,9 @@ async fn a_member_without_its_state_keeps_its_log_until_the_others_can_do_withou
     wait_for("it is not readmitted", &nodes[1], trusted).await;
     assert_eq!(names(&nodes[1], "kv.damaged-1"), former);
     nodes[0].kill();
-    eventually_put(&nodes[1], "x").await;
+    nodes[1].eventually_write("x").await;
     assert_eq!(get(&nodes[2], "k1").await.as_deref(), Some("v"));
-    assert_eq!(get(&nodes[1], "it votes and stores").await.as_deref(), Some(""));
+    assert_eq!(get(&nodes[1], "it votes and stores").await.as_deref(), Some("v"));
 }
 
 /// The first member keeps its damaged log until a quorum has intact logs. The second is excluded only after the first is back.
@@ -289,7 +242,7 @@ async fn a_member_with_a_damaged_log_and_one_without_its_state_are_both_rebuilt(
     put_before_last_sync(&nodes[2], "a-value-of-some-length").await;
     nodes[2].kill();
     flip(&nodes[2], "a-value-of-some-length");
-    eventually_put(&nodes[0], "two are left").await;
+    nodes[0].eventually_write("two are left").await;
     tokio::time::sleep(Duration::from_secs(1)).await; // The leader still counts a member that it heard a moment ago.
     loses_state(&mut nodes[1]);
     nodes[1].start();
@@ -309,13 +262,12 @@ async fn an_incarnation_that_was_replaced_is_excluded_at_once() {
     nodes[1].kill();
     let kept = folder.path().join("kept");
     fs::rename(nodes[1].data_dir(), &kept).unwrap();
-    nodes[1].start();
-    nodes[1].wait_ready(2);
+    nodes[1].start_and_wait();
     let trusted = async || count(&nodes[1], r#""recovery-state":"Normal""#) >= 2;
     wait_for("it is not readmitted", &nodes[1], trusted).await;
     // Its former disk is put back, without the applied state; the leader may take its word for it, but needs it no
     // more.
-    wipe(&mut nodes[1]);
+    nodes[1].wipe();
     fs::rename(kept, nodes[1].data_dir()).unwrap();
     fs::remove_dir_all(nodes[1].data_dir().join("member/kv")).unwrap();
     nodes[1].start();
@@ -326,7 +278,7 @@ async fn an_incarnation_that_was_replaced_is_excluded_at_once() {
         async || nodes[1].log().rsplit(ENDED).next().is_some_and(|log| log.contains(r#""recovery-state":"Normal""#));
     wait_for("its new incarnation does not count", &nodes[1], counts).await;
     nodes[0].kill();
-    eventually_put(&nodes[1], "x").await;
+    nodes[1].eventually_write("x").await;
     assert_eq!(get(&nodes[1], "k1").await.as_deref(), Some("v"));
 }
 

@@ -3,7 +3,7 @@
 //! A member must serve everything that it acknowledged, recover that data from the other members, or refuse to start
 //! with a message that names the conflict and the remedy. A refused start must not destroy data.
 
-mod files;
+pub(crate) mod files;
 mod rollback;
 mod runbooks;
 mod slips;
@@ -13,9 +13,7 @@ use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
 
-use crate::process::{Node, wait_for};
-
-const READY: &str = "ready to serve client requests";
+use crate::process::{Node, READY, wait_for};
 
 /// How a start ends.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,13 +47,6 @@ fn refuses(node: &mut Node, text: &str) {
     assert!(matches!(&outcome, Outcome::Refuses(line) if line.contains(text)), "{outcome:?}\n{}", node.log());
 }
 
-/// Starts all `nodes` and waits until each of them serves.
-fn start_all(nodes: &mut [Node]) {
-    let starts: Vec<usize> = nodes.iter().map(|node| node.log().matches(READY).count() + 1).collect();
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().zip(starts).for_each(|(node, starts)| node.wait_ready(starts));
-}
-
 /// Writes `key`, and retries while the cluster has no leader.
 async fn put(node: &Node, key: &str) {
     let request = pb::PutRequest { key: key.to_owned().into(), ..Default::default() };
@@ -78,10 +69,4 @@ async fn keys(node: &Node) -> Vec<String> {
     })
     .await;
     found.unwrap().into_inner().kvs.iter().map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
-}
-
-/// The value of the flag `name` of `node`.
-fn flag(node: &Node, name: &str) -> String {
-    let flags = node.flags();
-    flags[flags.iter().rposition(|flag| flag == name).unwrap() + 1].clone()
 }

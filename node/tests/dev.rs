@@ -17,7 +17,8 @@ use std::os::unix::process::ExitStatusExt as _;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use self::parent::{Dev, VALUE, eventually, is_alive, put, read, request};
+use self::parent::{Dev, VALUE, is_alive, put, read, request};
+use crate::process::eventually;
 
 #[test]
 fn every_member_serves_once_the_endpoints_are_printed() {

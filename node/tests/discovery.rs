@@ -1,8 +1,7 @@
 //! Tests initial members that find each other through discovery.
 
-use quorate_api::etcdserverpb as pb;
-
-use crate::process::{cluster, joiner, run};
+use crate::calls::put;
+use crate::process::{joiner, run, start_all, started_alone};
 
 /// Flags that say nothing of other members.
 const OWN: [&str; 5] =
@@ -11,11 +10,8 @@ const OWN: [&str; 5] =
 #[tokio::test]
 async fn members_find_each_other_by_a_token() {
     let folder = tempfile::tempdir().unwrap();
-    let mut registry = cluster(folder.path(), 1).remove(0);
-    registry.start();
-    registry.wait_ready(1);
-    let size = pb::PutRequest { key: "/_etcd/registry/t/_config/size".into(), value: "3".into(), ..Default::default() };
-    registry.kv().await.put(size).await.unwrap();
+    let mut registry = started_alone(folder.path(), &[]);
+    registry.kv().await.put(put("/_etcd/registry/t/_config/size", "3")).await.unwrap();
 
     let endpoint = format!("127.0.0.1:{}", registry.client_port);
     let member = |n: usize| {
@@ -32,15 +28,13 @@ async fn members_find_each_other_by_a_token() {
         node
     };
     let mut members: Vec<_> = (2..=4).map(member).collect();
-    members.iter_mut().for_each(|node| node.start());
-    members.iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(&mut members);
     let mut kv = members[0].kv().await;
-    kv.put(pb::PutRequest { key: "a".into(), value: "1".into(), ..Default::default() }).await.unwrap();
+    kv.put(put("a", "1")).await.unwrap();
 
     let (code, _, stderr) = run(&member(5).flags(), &[]);
     assert!(code == 1 && stderr.contains("discovery: cluster is full"), "{stderr}");
     registry.kill();
     members[1].terminate();
-    members[1].start();
-    members[1].wait_ready(2); // It knows its cluster by now.
+    members[1].start_and_wait(); // It knows its cluster by now.
 }

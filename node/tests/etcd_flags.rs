@@ -11,7 +11,7 @@ use quorate_launcher::programs;
 use quorate_server::config::{CommandLine, MemberConfig};
 use serde_json::Value;
 
-use crate::process::{cluster, run};
+use crate::process::{run, started_alone};
 
 /// How a setting reaches the server.
 #[derive(Clone, Copy, Debug)]
@@ -243,18 +243,15 @@ fn a_flag_and_its_successor_do_not_disagree_silently() {
 #[test]
 fn a_member_serves_with_old_flags_and_logs_one_line_about_them() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.add_flags(&["--proxy=off", "--experimental-initial-corrupt-check", "--experimental-compaction-batch-limit=7"]);
-    node.start();
-    node.wait_ready(1);
+    let flags = ["--proxy=off", "--experimental-initial-corrupt-check", "--experimental-compaction-batch-limit=7"];
+    let mut node = started_alone(&folder, &flags);
     let log = node.log();
     let lines: Vec<_> = log.lines().filter(|line| line.contains("deprecated") || line.contains("no effect")).collect();
     assert!(matches!(lines[..], [only] if only.contains("--proxy") && only.contains("batch-limit")), "{log}");
     // A member that has data no longer needs the discovery service that it was bootstrapped with.
     node.terminate();
     node.flag("--discovery", "http://127.0.0.1:1/token");
-    node.start();
-    node.wait_ready(2);
+    node.start_and_wait();
 }
 
 #[test]

@@ -24,17 +24,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::process::{Node, cluster, try_http_get, wait_for};
-
-fn started(folder: &tempfile::TempDir, flags: &[(&str, &str)]) -> Vec<Node> {
-    let mut nodes = cluster(folder.path(), 3);
-    for node in &mut nodes {
-        flags.iter().for_each(|(name, value)| node.flag(name, value));
-        node.start();
-    }
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    nodes
-}
+use crate::calls::watch_key;
+use crate::process::{Node, TIMEOUT, started, try_http_get, wait_for};
 
 fn put(key: &str, value: impl Into<Vec<u8>>) -> pb::PutRequest {
     let value: Vec<u8> = value.into();
@@ -48,8 +39,7 @@ async fn alarms(node: &Node) -> Vec<pb::AlarmMember> {
 
 async fn hash(node: &Node) -> (u32, i64) {
     node.catch_up().await;
-    let mut client = MaintenanceClient::new(node.channel().await);
-    let reply = client.hash_kv(pb::HashKvRequest { revision: 0 }).await.unwrap().into_inner();
+    let reply = node.hash_kv(0).await;
     (reply.hash, reply.hash_revision)
 }
 
@@ -126,7 +116,7 @@ fn spoil(node: &Node) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, &[("--snapshot-count", "1")]);
+    let mut nodes = started(&folder, 3, &["--snapshot-count=1"]);
     for n in 0..5 {
         nodes[0].kv().await.put(put("k", format!("v{n}"))).await.unwrap();
     }
@@ -134,8 +124,7 @@ async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     nodes[2].flush().await;
     nodes[2].kill();
     spoil(&nodes[2]);
-    nodes[2].start();
-    nodes[2].wait_ready(2);
+    nodes[2].start_and_wait();
     let spoilt = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
     let found = nodes[2].kv().await.range(spoilt).await.unwrap().into_inner();
     assert_eq!(&found.kvs[0].value[..], b"spoilt", "the test's own premise");
@@ -156,8 +145,7 @@ async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     // An election would take longer than the others' streams to a silent member live.
     let own = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
     if own.leader == own.header.unwrap().member_id {
-        let mut other = MaintenanceClient::new(nodes[0].channel().await);
-        let target_id = other.status(pb::StatusRequest {}).await.unwrap().into_inner().header.unwrap().member_id;
+        let target_id = nodes[0].status().await.header.unwrap().member_id;
         maintenance.move_leader(pb::MoveLeaderRequest { target_id }).await.unwrap();
     }
     // It hears of the others' hashes when they can do nothing about it, and so stays alone with what it knows.
@@ -219,9 +207,7 @@ impl Streams {
 
     async fn watch(node: &Node) -> Result<(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>), Status> {
         let (sender, requests) = mpsc::channel(1);
-        let create = pb::WatchCreateRequest { key: "nothing".into(), ..Default::default() };
-        let create = pb::watch_request::RequestUnion::CreateRequest(create);
-        sender.send(pb::WatchRequest { request_union: Some(create) }).await.unwrap();
+        sender.send(watch_key("nothing")).await.unwrap();
         let watch = WatchClient::new(node.channel().await).watch(ReceiverStream::new(requests)).await?;
         Ok((sender, watch.into_inner()))
     }
@@ -277,7 +263,7 @@ async fn flip_a_bit(nodes: &[Node], damaged: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn bit_rot_on_disk_is_found_by_the_scrub() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, &[("--snapshot-count", "1"), ("--corrupt-check-time", "1s")]);
+    let mut nodes = started(&folder, 3, &["--snapshot-count=1", "--corrupt-check-time=1s"]);
     flip_a_bit(&nodes, 1).await;
     is_excluded(&mut nodes[1]).await;
     comes_back(&mut nodes, 1).await;
@@ -288,7 +274,7 @@ async fn bit_rot_on_disk_is_found_by_the_scrub() {
 #[ignore = "slow: waits for timeouts"]
 async fn a_damaged_member_is_not_excluded_while_another_is_down() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, &[("--snapshot-count", "1"), ("--corrupt-check-time", "1s")]);
+    let mut nodes = started(&folder, 3, &["--snapshot-count=1", "--corrupt-check-time=1s"]);
     nodes[1].kill();
     flip_a_bit(&nodes, 2).await;
     // A compaction that met the damage would end the process: nothing is written meanwhile.
@@ -297,8 +283,7 @@ async fn a_damaged_member_is_not_excluded_while_another_is_down() {
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(!nodes[2].log().contains("starting over") && !nodes[2].has_ended(), "{}", nodes[2].log());
     assert!(alarms(&nodes[0]).await.is_empty());
-    nodes[1].start();
-    nodes[1].wait_ready(2);
+    nodes[1].start_and_wait();
     // From now on a compaction may read the damage before the leader has excluded the member.
     is_excluded(&mut nodes[2]).await;
     comes_back(&mut nodes, 2).await;
@@ -307,16 +292,12 @@ async fn a_damaged_member_is_not_excluded_while_another_is_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_ends_at_damaged_data_is_rebuilt_when_it_starts_again() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, &[("--snapshot-count", "1"), ("--corrupt-check-time", "24h")]);
+    let mut nodes = started(&folder, 3, &["--snapshot-count=1", "--corrupt-check-time=24h"]);
     flip_a_bit(&nodes, 1).await;
     // What nobody has read yet is read from where it is stored.
     let request = pb::RangeRequest { key: "k".into(), serializable: true, ..pb::RangeRequest::default() };
     nodes[1].kv().await.range(request).await.unwrap_err();
-    let until = Instant::now() + Duration::from_secs(60);
-    while !nodes[1].has_ended() {
-        assert!(Instant::now() < until, "it goes on:\n{}", nodes[1].log());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    nodes[1].wait_end(TIMEOUT);
     assert!(!nodes[1].log().contains("this is a bug"), "{}", nodes[1].log());
     assert!(nodes[1].log().contains("the backend cannot be read"), "{}", nodes[1].log());
     nodes[1].start();

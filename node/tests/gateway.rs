@@ -4,15 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::process::{self, Node, cluster};
-
-fn started(folder: &tempfile::TempDir, flags: &[&str]) -> Node {
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.add_flags(flags);
-    node.start();
-    node.wait_ready(1);
-    node
-}
+use crate::process::{self, Node, started_alone};
 
 /// A connection on which `request` line, headers and `body` were sent.
 fn send(node: &Node, request: &str, headers: &str, body: &str) -> BufReader<TcpStream> {
@@ -69,7 +61,7 @@ fn masked(answer: &str) -> String {
 #[test]
 fn json_follows_the_rules_of_protobuf() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let header = |revision: u32| format!(r#"{{"header":{{"revision":"{revision}","raft_term":"1"}}"#);
     for (path, body, status, answer) in [
         ("kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#, 200, header(2) + "}"),
@@ -165,7 +157,7 @@ fn json_follows_the_rules_of_protobuf() {
 #[test]
 fn a_watch_sends_lines_until_the_client_disconnects() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let create = r#"{"create_request":{"key":"Zm9v"}}"#;
     let mut watch = send(&node, "POST /v3/watch", "", create);
     let (status, head) = head(&mut watch);
@@ -202,7 +194,7 @@ fn a_watch_sends_lines_until_the_client_disconnects() {
 #[test]
 fn each_message_of_a_stream_is_one_chunk() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     assert_eq!(post(&node, "/v3/kv/put", r#"{"key":"aw==","value":"dg=="}"#).0, 200);
     let create = r#"{"create_request":{"key":"aw==","start_revision":1}}"#;
     let mut watch = send(&node, "POST /v3/watch", "", &create.repeat(20));
@@ -217,7 +209,7 @@ fn each_message_of_a_stream_is_one_chunk() {
 #[test]
 fn a_reply_may_use_most_of_the_memory_budget() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &["--memory-budget-bytes=8388608"]);
+    let node = started_alone(&folder, &["--memory-budget-bytes=8388608"]);
     let value = "dmFs".repeat(100_000);
     for key in 1000..1020 {
         assert_eq!(post(&node, "/v3/kv/put", &format!(r#"{{"key":"{key}","value":"{value}"}}"#)).0, 200);
@@ -237,7 +229,7 @@ fn a_reply_may_use_most_of_the_memory_budget() {
 #[test]
 fn metadata_and_deadlines_are_passed_on() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     assert_eq!(post(&node, "/v3/lease/grant", r#"{"TTL":60,"ID":1}"#).0, 200);
     assert_eq!(post(&node, "/v3/lease/grant", r#"{"TTL":60,"ID":2}"#).0, 200);
     assert_eq!(post(&node, "/v3/lock/lock", r#"{"name":"bA==","lease":1}"#).0, 200);
@@ -253,7 +245,7 @@ fn metadata_and_deadlines_are_passed_on() {
 fn cors_and_host_whitelist_limit_browsers() {
     let folder = tempfile::tempdir().unwrap();
     let flags = ["--cors", "http://good.example,http://fine.example", "--host-whitelist", "localhost"];
-    let node = started(&folder, &flags);
+    let node = started_alone(&folder, &flags);
     let call = |request: &str, headers: &str| head(&mut send(&node, request, headers, ""));
     let (status, head) = call("OPTIONS /v3/kv/range", "Origin: http://good.example\r\n");
     assert!(status == 200 && head.contains("access-control-allow-origin: http://good.example"), "{head}");
@@ -275,7 +267,7 @@ fn cors_and_host_whitelist_limit_browsers() {
     }
 
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &["--enable-grpc-gateway=false"]);
+    let node = started_alone(&folder, &["--enable-grpc-gateway=false"]);
     assert_eq!(post(&node, "/v3/kv/range", "{}"), (404, "404 page not found\n".to_owned()));
     let (_, head) = self::head(&mut send(&node, "GET /health", "", ""));
     assert!(!head.contains("access-control"), "{head}");
@@ -286,7 +278,7 @@ fn only_a_member_with_the_console_serves_it() {
     let other_site = "Origin: http://other.example\r\n";
     for (flags, page) in [(&[][..], 404), (&["--enable-console=true"][..], 200)] {
         let folder = tempfile::tempdir().unwrap();
-        let node = started(&folder, flags);
+        let node = started_alone(&folder, flags);
         let (status, headers) = head(&mut send(&node, "GET /console/", "", ""));
         assert_eq!(status, page, "{flags:?}");
         assert_eq!(headers.contains(&format!(":{}", node.client_port)), page == 200, "the policy names the member");
@@ -299,7 +291,7 @@ fn only_a_member_with_the_console_serves_it() {
 #[test]
 fn every_port_refuses_other_sites_by_default() {
     let (folder, metrics) = (tempfile::tempdir().unwrap(), process::free_port());
-    let node = started(&folder, &["--enable-v2", &format!("--listen-metrics-urls=http://127.0.0.1:{metrics}")]);
+    let node = started_alone(&folder, &["--enable-v2", &format!("--listen-metrics-urls=http://127.0.0.1:{metrics}")]);
     for (port, request) in [
         (node.client_port, "POST /v3/kv/range"),
         (node.client_port, "GET /v2/keys"),
@@ -325,7 +317,7 @@ fn every_port_refuses_other_sites_by_default() {
 #[test]
 fn the_flags_that_refusals_name_admit_those_pages_and_change_nothing_else() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = started(&folder, &[]);
+    let mut node = started_alone(&folder, &[]);
     let port = node.client_port;
     let get = |host: &str, origin: Option<&str>| {
         let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -352,7 +344,7 @@ fn the_flags_that_refusals_name_admit_those_pages_and_change_nothing_else() {
 #[test]
 fn transactions_have_the_limits_of_grpc() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let nested = |levels| {
         let (open, close) = (r#"{"success":[{"request_txn":"#.repeat(levels), "}]}".repeat(levels));
         post(&node, "/v3/kv/txn", &format!(r#"{open}{{"success":[{{"request_put":{{"key":"YQ=="}}}}]}}{close}"#))
@@ -366,7 +358,7 @@ fn transactions_have_the_limits_of_grpc() {
 #[test]
 fn the_metrics_name_the_prefix_of_a_quota_only_without_authentication() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &["--bcrypt-cost=4"]);
+    let node = started_alone(&folder, &["--bcrypt-cost=4"]);
     let call = |method: &str, body| assert_eq!(post(&node, &format!("/v3/{method}"), body).0, 200, "{method}");
     call("quorate/quota/set", r#"{"prefix":"L3RlbmFudC8=","limit_bytes":1000}"#);
     assert!(post(&node, "/metrics", "").1.contains(r#"prefix="/tenant/""#));
@@ -380,7 +372,7 @@ fn the_metrics_name_the_prefix_of_a_quota_only_without_authentication() {
 #[test]
 fn plain_http_has_gos_manners() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let call = |request: &str, headers: &str| head(&mut send(&node, request, headers, ""));
     for (request, location) in [
         ("GET //health?serializable=true", "/health?serializable=true"),
@@ -415,7 +407,7 @@ fn profiles_are_served_if_they_are_enabled() {
         (status, String::from_utf8_lossy(&body).into_owned())
     };
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     assert_eq!(body(&node, "/debug/pprof/").0, 404);
     let (_, variables) = body(&node, "/debug/vars");
     let variables: serde_json::Value = serde_json::from_str(&variables).unwrap();
@@ -424,7 +416,7 @@ fn profiles_are_served_if_they_are_enabled() {
     drop(node);
 
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &["--enable-pprof"]);
+    let node = started_alone(&folder, &["--enable-pprof"]);
     assert!(body(&node, "/debug/pprof/").1.contains("profile?seconds="));
     let (status, profile) = body(&node, "/debug/pprof/profile?seconds=1");
     assert!(status == 200 && profile.contains("nanoseconds"), "{status} {profile}");

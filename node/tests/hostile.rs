@@ -18,15 +18,8 @@ use tonic::codec::CompressionEncoding;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
-use crate::process::{Node, cluster, http_get};
-
-fn started(folder: &tempfile::TempDir, flags: &[&str]) -> Node {
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.add_flags(flags);
-    node.start();
-    node.wait_ready(1);
-    node
-}
+use crate::calls::{create_watch, get, put, requiring_leader};
+use crate::process::{Node, cluster, http_get, started, started_alone, wait_at_most};
 
 /// Sends `message` to the call at `path`; the reply's bytes or the refusal.
 async fn raw(node: &Node, path: &'static str, message: impl Into<Bytes>) -> Result<Bytes, (Code, String)> {
@@ -39,7 +32,7 @@ async fn raw(node: &Node, path: &'static str, message: impl Into<Bytes>) -> Resu
 
 /// The member still serves, and has not panicked.
 async fn still_serves(node: &Node) {
-    node.kv().await.put(pb::PutRequest { key: "after".into(), ..Default::default() }).await.unwrap();
+    node.kv().await.put(put("after", "")).await.unwrap();
     assert!(!node.log().contains("this is a bug"), "{}", node.log());
 }
 
@@ -60,8 +53,8 @@ fn nested(levels: usize) -> Vec<u8> {
 async fn malformed_messages_are_refused() {
     const RANGE: &str = "/etcdserverpb.KV/Range";
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
-    let range = pb::RangeRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
+    let node = started_alone(&folder, &[]);
+    let range = get("k").encode_to_vec();
     for (what, path, message) in [
         ("a truncated field", RANGE, range[..range.len() - 1].to_vec()),
         ("a length without end", RANGE, vec![10, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]),
@@ -87,10 +80,10 @@ async fn malformed_messages_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn numbers_out_of_range_are_handled_as_in_etcd() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let mut kv = node.kv().await;
-    kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
-    let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
+    kv.put(put("k", "")).await.unwrap();
+    let range = get("k");
     for odd in [
         pb::RangeRequest { revision: i64::MIN, ..range.clone() },
         pb::RangeRequest { limit: i64::MAX, ..range.clone() },
@@ -120,7 +113,7 @@ async fn numbers_out_of_range_are_handled_as_in_etcd() {
 
 fn create(key: &'static str, watch_id: i64) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest { key: key.into(), watch_id, ..Default::default() };
-    pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
+    create_watch(create)
 }
 
 /// What a client takes without reading.
@@ -151,7 +144,7 @@ fn handled(node: &Node, code: &str, method: &str) -> u64 {
 async fn one_stream_may_have_thousands_of_watchers() {
     const WATCHERS: i64 = 5000;
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let (sender, mut responses) = watch(&node, 8).await;
     let requests = tokio::spawn(async move {
         for id in 1..=WATCHERS {
@@ -163,7 +156,7 @@ async fn one_stream_may_have_thousands_of_watchers() {
         let created = responses.message().await.unwrap().unwrap();
         assert!(created.created && created.watch_id == id, "{created:?}");
     }
-    node.kv().await.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    node.kv().await.put(put("k", "")).await.unwrap();
     let mut told = std::collections::BTreeSet::new();
     for _ in 0..WATCHERS {
         let event = responses.message().await.unwrap().unwrap();
@@ -171,7 +164,7 @@ async fn one_stream_may_have_thousands_of_watchers() {
     }
     // Closing the requests' side ends no watcher.
     drop(requests.await.unwrap());
-    node.kv().await.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    node.kv().await.put(put("k", "")).await.unwrap();
     assert_eq!(responses.message().await.unwrap().unwrap().events.len(), 1);
     drop(responses);
     still_serves(&node).await;
@@ -181,7 +174,7 @@ async fn one_stream_may_have_thousands_of_watchers() {
 async fn requests_of_a_client_that_does_not_read_are_not_read() {
     const REQUESTS: i64 = 20_000;
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let (sender, mut responses) = watch(&node, REQUESTS as usize).await;
     for id in 1..=REQUESTS {
         sender.send(create("k", id)).await.unwrap();
@@ -210,7 +203,7 @@ const SLOW_WRITES: u8 = 200;
 /// streams.
 async fn memory_with(watchers: usize) -> (u64, Vec<tonic::Streaming<pb::WatchResponse>>, Node, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &["--quota-backend-bytes=-1"]);
+    let node = started_alone(&folder, &["--quota-backend-bytes=-1"]);
     let mut streams = Vec::new();
     for _ in 0..watchers {
         let (sender, mut responses) = watch(&node, 8).await;
@@ -249,10 +242,10 @@ async fn slow_watchers_take_bounded_memory_and_miss_no_event() {
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_refuse_oversized_and_malformed_messages() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let (sender, mut responses) = watch(&node, 8).await;
     let large = pb::WatchCreateRequest { key: vec![7; 3 << 20].into(), ..Default::default() };
-    let large = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(large)) };
+    let large = create_watch(large);
     let bytes = large.encoded_len();
     sender.send(large).await.unwrap();
     let refused = responses.message().await.unwrap_err();
@@ -279,7 +272,7 @@ async fn streams_refuse_oversized_and_malformed_messages() {
 #[tokio::test(flavor = "multi_thread")]
 async fn gzip_is_understood_and_other_compressions_are_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let mut kv = KvClient::new(node.channel().await)
         .send_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Gzip);
@@ -287,7 +280,7 @@ async fn gzip_is_understood_and_other_compressions_are_refused() {
     let put = |bytes: usize| pb::PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..Default::default() };
     kv.put(put(1 << 20)).await.unwrap();
     assert_eq!(kv.put(put(64 << 20)).await.unwrap_err().code(), Code::ResourceExhausted);
-    let reply = kv.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    let reply = kv.range(get("k")).await.unwrap();
     assert_eq!(reply.metadata().get("grpc-encoding").unwrap(), "gzip");
     assert_eq!(reply.into_inner().kvs[0].value.len(), 1 << 20);
     let mut request = Request::new(put(1));
@@ -302,7 +295,7 @@ async fn gzip_is_understood_and_other_compressions_are_refused() {
 async fn malformed_http_ends_only_its_own_connection() {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     let huge = [&[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1][..], &[0; 70_000]].concat();
     let ping = [&[0, 0, 8, 6, 0, 0, 0, 0, 0][..], &[7; 8]].concat();
@@ -338,16 +331,12 @@ async fn idle_connections_leave_file_descriptors_for_the_log() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = cluster(folder.path(), 1).remove(0);
     node.limit_files(Some(FILES));
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     let mut kv = node.kv().await;
     // More than files, and fewer than the system lets wait to be accepted.
     let idle: Vec<TcpStream> = (0..155).map(|_| TcpStream::connect(("127.0.0.1", node.client_port)).unwrap()).collect();
-    let until = Instant::now() + Duration::from_secs(10);
-    while !node.log().contains("too many connections") {
-        assert!(Instant::now() < until, "{} files are open: {}", node.open_files(), node.log());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let is_full = async || node.log().contains("too many connections");
+    wait_at_most(10, "the connections are not limited", &node, is_full).await;
     // Several segments of the log, and tables.
     for n in 0..150 {
         let put = pb::PutRequest { key: vec![n].into(), value: vec![n; 1 << 20].into(), ..Default::default() };
@@ -371,7 +360,7 @@ async fn idle_connections_leave_file_descriptors_for_the_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadline_ends_a_call_on_the_server_too() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, &[]);
+    let node = started_alone(&folder, &[]);
     let mut lease = LeaseClient::new(node.channel().await);
     lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 1 }).await.unwrap();
     let mut grpc = Grpc::new(node.channel().await);
@@ -385,34 +374,25 @@ async fn a_deadline_ends_a_call_on_the_server_too() {
     let ended = answer.message().await.unwrap_err();
     assert_eq!((ended.code(), ended.message()), (Code::DeadlineExceeded, "context deadline exceeded"));
     assert!(began.elapsed() >= Duration::from_millis(300));
-    let until = Instant::now() + Duration::from_secs(10);
-    while metric(&node, "etcd_debugging_mvcc_watch_stream_total", "") > 0 {
-        assert!(Instant::now() < until, "the stream outlives its deadline");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let has_ended = async || metric(&node, "etcd_debugging_mvcc_watch_stream_total", "") == 0;
+    wait_at_most(10, "the stream outlives its deadline", &node, has_ended).await;
     assert_eq!(handled(&node, "DeadlineExceeded", "Watch"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_that_require_a_leader_fail_without_one() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 3);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    fn led<T>(message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        request.metadata_mut().insert("hasleader", "true".parse().unwrap());
-        request
-    }
+    let mut nodes = started(folder.path(), 3, &[]);
     let channel = nodes[0].channel().await;
     let (sender, requests) = mpsc::channel(8);
     sender.send(create("k", 1)).await.unwrap();
     let mut watcher = WatchClient::new(channel.clone());
-    let mut watching = watcher.watch(led(ReceiverStream::new(requests))).await.unwrap().into_inner();
+    let mut watching = watcher.watch(requiring_leader(ReceiverStream::new(requests))).await.unwrap().into_inner();
     assert!(watching.message().await.unwrap().unwrap().created);
     let (_renew, renewals) = mpsc::channel::<pb::LeaseKeepAliveRequest>(8);
     let mut lease = LeaseClient::new(channel.clone());
-    let mut renewing = lease.lease_keep_alive(led(ReceiverStream::new(renewals))).await.unwrap().into_inner();
+    let mut renewing =
+        lease.lease_keep_alive(requiring_leader(ReceiverStream::new(renewals))).await.unwrap().into_inner();
     let (_patient, mut patient) = watch(&nodes[0], 8).await;
 
     nodes[1].kill();
@@ -423,20 +403,16 @@ async fn calls_that_require_a_leader_fail_without_one() {
     assert_eq!(of(renewing.message().await.unwrap_err()), lost);
     let mut kv = KvClient::new(channel);
     let range = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
-    assert_eq!(of(kv.range(led(range.clone())).await.unwrap_err()), lost);
+    assert_eq!(of(kv.range(requiring_leader(range.clone())).await.unwrap_err()), lost);
     kv.range(range).await.unwrap();
     // What is refused or given up is counted too.
     let before = handled(&nodes[0], "Unavailable", "Watch");
-    let refused = watcher.watch(led(tokio_stream::pending())).await.unwrap_err();
+    let refused = watcher.watch(requiring_leader(tokio_stream::pending())).await.unwrap_err();
     assert_eq!((of(refused), handled(&nodes[0], "Unavailable", "Watch")), (lost, before + 1));
-    let put = pb::PutRequest { key: "k".into(), ..Default::default() };
-    let given_up = tokio::time::timeout(Duration::from_millis(300), kv.put(put)).await;
+    let given_up = tokio::time::timeout(Duration::from_millis(300), kv.put(put("k", ""))).await;
     assert!(given_up.is_err(), "{given_up:?}");
-    let until = Instant::now() + Duration::from_secs(10);
-    while handled(&nodes[0], "Canceled", "Put") == 0 {
-        assert!(Instant::now() < until, "a call that was given up is not counted");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let is_counted = async || handled(&nodes[0], "Canceled", "Put") > 0;
+    wait_at_most(10, "a call that was given up is not counted", &nodes[0], is_counted).await;
     let silent = tokio::time::timeout(Duration::from_millis(200), patient.message()).await;
     assert!(silent.is_err(), "who did not ask for a leader goes on waiting: {silent:?}");
 }

@@ -1,7 +1,7 @@
 //! The feature level of a real member, in its log and in its state, and what happens to a member whose version is too
 //! old.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_api::quorate::upgrade::v1::{FinalizeRequest, LevelsRequest};
@@ -19,7 +19,7 @@ use quorate_storage::datadir::DataDir;
 use quorate_storage::fjall::{FjallBackends, Options};
 
 use crate::auth::{secured, token, unary};
-use crate::process::{Node, cluster, unpack};
+use crate::process::{Node, cluster, eventually, started_alone, unpack, wait_for};
 
 /// Returns the cluster's feature level, after `node` has applied all committed entries.
 pub(crate) async fn active_level(node: &Node) -> u32 {
@@ -29,11 +29,7 @@ pub(crate) async fn active_level(node: &Node) -> u32 {
 
 /// Waits until the cluster of `node` has risen to the baseline.
 pub(crate) async fn wait_for_baseline(node: &Node) {
-    let until = Instant::now() + Duration::from_secs(30);
-    while active_level(node).await < BASELINE.0 {
-        assert!(Instant::now() < until, "the feature level has not risen:\n{}", node.log());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_for("the feature level has not risen", node, async || active_level(node).await >= BASELINE.0).await;
 }
 
 /// Asks `node` to raise the cluster to this build's level.
@@ -53,9 +49,7 @@ fn forced_from_level_1(folder: &tempfile::TempDir, flags: &[&str]) -> Node {
 }
 
 fn stopped(folder: &tempfile::TempDir) -> Node {
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.start();
-    node.wait_ready(1);
+    let mut node = started_alone(folder.path(), &[]);
     node.terminate();
     node
 }
@@ -98,8 +92,7 @@ fn assert_refuses(node: &mut Node) {
 fn a_single_member_raises_the_feature_level_once() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = stopped(&folder);
-    node.start();
-    node.wait_ready(2);
+    node.start_and_wait();
     node.terminate();
     let (_, recovered) =
         Wal::open(DataDir::open(&node.data_dir()).unwrap().wal().unwrap(), wal::Options::default()).unwrap();
@@ -142,11 +135,7 @@ fn a_member_that_is_too_old_for_its_log_stops_and_one_too_old_for_its_state_does
     let entries = recovered.entries.iter().filter(|entry| newer.applied() < entry.index && entry.index <= raise.index);
     let entries = entries.cloned().collect();
     newer.run_turn(quorate_core::Instant(1), &mut [Input::Apply(entries)].into(), &mut Effects::default()).unwrap();
-    let until = Instant::now() + Duration::from_secs(30);
-    while newer.backend().durable() < raise.index {
-        assert!(Instant::now() < until, "nothing was made durable");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually("the raise is durable", || newer.backend().durable() >= raise.index);
     drop((newer, log, data_dir));
     assert_refuses(&mut node);
 }
@@ -163,8 +152,7 @@ async fn a_directory_of_the_first_release_rises_to_the_baseline_by_itself() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_expects_the_keep_alives_of_an_unsupported_release_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.start_and_wait();
+    let node = started_alone(folder.path(), &[]);
     let mut request = tonic::Request::new(tokio_stream::empty());
     request.metadata_mut().insert("quorate-duplex", "1".parse().unwrap());
     let refusal = PeerClient::connect(node.peer_url()).await.unwrap().exchange(request).await.unwrap_err();
@@ -174,8 +162,7 @@ async fn a_peer_that_expects_the_keep_alives_of_an_unsupported_release_is_refuse
 #[tokio::test(flavor = "multi_thread")]
 async fn only_root_may_finalize_an_upgrade() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.start_and_wait();
+    let node = started_alone(folder.path(), &[]);
     secured(std::slice::from_ref(&node)).await;
     assert_eq!(finalize(&node, &token(&node, "writer").await.unwrap()).await, Err(tonic::Code::PermissionDenied));
     finalize(&node, &token(&node, "root").await.unwrap()).await.unwrap();

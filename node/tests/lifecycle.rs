@@ -3,43 +3,16 @@
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::ExitStatusExt as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_launcher::{Process, Signal, programs};
 use tokio_stream::StreamExt as _;
 
-use crate::process::{Node, cluster, http_get, joiner};
-
-async fn members(node: &Node) -> Vec<pb::Member> {
-    let mut client = ClusterClient::new(node.channel().await);
-    client.member_list(pb::MemberListRequest { linearizable: true }).await.unwrap().into_inner().members
-}
-
-async fn put(node: &Node, key: &str) {
-    let request = pb::PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    let until = Instant::now() + Duration::from_secs(30);
-    while let Err(status) = node.kv().await.put(request.clone()).await {
-        assert!(Instant::now() < until, "{status}");
-    }
-}
-
-async fn count(node: &Node) -> i64 {
-    let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), count_only: true, ..Default::default() };
-    node.kv().await.range(all).await.unwrap().into_inner().count
-}
-
-/// Waits until `is_so`.
-fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while !is_so() {
-        assert!(Instant::now() < until, "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
+use crate::calls::{get, requiring_leader, watch_key};
+use crate::process::{Node, cluster, eventually, http_get, joiner, started};
 
 #[test]
 fn the_service_manager_is_told_and_the_signal_ends_the_process() {
@@ -73,7 +46,7 @@ async fn a_new_cluster_says_for_whom_it_waits_and_begins_with_a_majority_if_told
     let mut nodes = cluster(folder.path(), 3);
     nodes[..2].iter_mut().for_each(Node::start);
     const WAITS: &str = "waiting for initial members to start: m3";
-    eventually("it does not say for whom it waits", || nodes[0].log().contains(WAITS));
+    eventually("it logs for whom it waits", || nodes[0].log().contains(WAITS));
     assert!(nodes[0].log().contains("--initial-cluster-majority"));
     let health = http_get(nodes[0].client_port, "/health");
     assert!(health.contains("503") && health.contains(WAITS), "{health}");
@@ -86,31 +59,26 @@ async fn a_new_cluster_says_for_whom_it_waits_and_begins_with_a_majority_if_told
         node.start();
     }
     nodes[..2].iter_mut().for_each(|node| node.wait_ready(1));
-    put(&nodes[0], "k1").await;
+    nodes[0].eventually_write("k1").await;
     nodes[2].start();
     nodes[2].wait_counts();
     nodes[0].kill();
-    put(&nodes[2], "k2").await;
-    assert_eq!(count(&nodes[1]).await, 2);
+    nodes[2].eventually_write("k2").await;
+    assert_eq!(nodes[1].count_keys().await, 2);
 
     nodes[2].kill();
     let names_others = |line: &str| line.contains("lost its quorum") && line.contains("m1") && line.contains("m3");
-    eventually("it does not say who is missing", || nodes[1].log().lines().any(names_others));
+    eventually("it logs who is missing", || nodes[1].log().lines().any(names_others));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_survivor_goes_on_alone_and_grows_again() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 3);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    let mut nodes = started(folder.path(), 3, &[]);
     for n in 0..20 {
-        put(&nodes[n % 3], &format!("k{n:02}")).await;
+        nodes[n % 3].eventually_write(&format!("k{n:02}")).await;
     }
-    let header = async |node: &Node| {
-        let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
-        node.kv().await.range(range).await.unwrap().into_inner().header.unwrap()
-    };
+    let header = async |node: &Node| node.kv().await.range(get("k")).await.unwrap().into_inner().header.unwrap();
     let before = header(&nodes[1]).await;
     nodes.iter_mut().for_each(Node::kill);
 
@@ -118,25 +86,22 @@ async fn a_survivor_goes_on_alone_and_grows_again() {
     survivor.moves();
     survivor.add_flags(&["--force-new-cluster"]);
     for starts in 2..=3 {
-        survivor.start();
-        survivor.wait_ready(starts);
-        let left = members(&survivor).await;
+        survivor.start_and_wait();
+        let left = survivor.members().await;
         assert_eq!((left.len(), &left[0].peer_ur_ls), (1, &vec![survivor.peer_url()]), "start {starts}");
-        assert_eq!(count(&survivor).await, 20);
+        assert_eq!(survivor.count_keys().await, 20);
         let after = header(&survivor).await;
         assert_eq!((after.cluster_id, after.member_id), (before.cluster_id, before.member_id));
         survivor.terminate();
     }
-    survivor.start();
-    survivor.wait_ready(4);
+    survivor.start_and_wait();
     let mut new = joiner(folder.path(), 4);
     let request = pb::MemberAddRequest { peer_ur_ls: vec![new.peer_url()], is_learner: false };
     let added = ClusterClient::new(survivor.channel().await).member_add(request).await.unwrap().into_inner();
     new.joins(&added.members, added.member.unwrap().id);
-    new.start();
-    new.wait_ready(1);
-    assert_eq!(count(&new).await, 20);
-    assert_eq!(members(&new).await.len(), 2);
+    new.start_and_wait();
+    assert_eq!(new.count_keys().await, 20);
+    assert_eq!(new.members().await.len(), 2);
 
     // The leftover flag does not remove the new member, however often the survivor restarts.
     survivor.terminate();
@@ -146,42 +111,37 @@ async fn a_survivor_goes_on_alone_and_grows_again() {
     }
     assert!(survivor.log().contains("member/forced"), "{}", survivor.log());
     survivor.add_flags(&["--force-new-cluster=false"]);
-    survivor.start();
-    survivor.wait_ready(5);
-    assert_eq!(members(&survivor).await.len(), 2);
+    survivor.start_and_wait();
+    assert_eq!(survivor.members().await.len(), 2);
 
     // After a start without the flag, it acts again.
     new.kill();
     survivor.kill();
     survivor.add_flags(&["--force-new-cluster"]);
-    survivor.start();
-    survivor.wait_ready(6);
-    assert_eq!(members(&survivor).await.len(), 1);
+    survivor.start_and_wait();
+    assert_eq!(survivor.members().await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_not_forced_while_the_others_have_a_quorum() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 3);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    put(&nodes[0], "k1").await;
+    let mut nodes = started(folder.path(), 3, &[]);
+    nodes[0].eventually_write("k1").await;
     nodes[0].terminate();
-    put(&nodes[1], "k2").await;
+    nodes[1].eventually_write("k2").await;
 
     nodes[0].add_flags(&["--force-new-cluster"]);
     nodes[0].start();
     assert_eq!(nodes[0].wait_end(Duration::from_secs(30)), Some(1));
     assert!(nodes[0].log().contains("stop them first"), "{}", nodes[0].log());
-    assert_eq!((members(&nodes[1]).await.len(), count(&nodes[1]).await), (3, 2));
+    assert_eq!((nodes[1].members().await.len(), nodes[1].count_keys().await), (3, 2));
 
     // A copy at another address never contacts them, not even without the flag and with the old --initial-cluster.
     nodes[0].moves();
-    for starts in [2, 3] {
-        nodes[0].start();
-        nodes[0].wait_ready(starts);
-        put(&nodes[0], "k3").await;
-        assert_eq!((members(&nodes[0]).await.len(), members(&nodes[1]).await.len()), (1, 3));
+    for _ in 0..2 {
+        nodes[0].start_and_wait();
+        nodes[0].eventually_write("k3").await;
+        assert_eq!((nodes[0].members().await.len(), nodes[1].members().await.len()), (1, 3));
         nodes[0].terminate();
         let flags = nodes[0].flags().into_iter().filter(|flag| flag != "--force-new-cluster").collect();
         nodes[0].replace_flags(flags);
@@ -189,16 +149,14 @@ async fn a_member_is_not_forced_while_the_others_have_a_quorum() {
     let log = nodes[0].log();
     let (_, since_forced) = log.split_once("forcing a new cluster with this member").unwrap();
     assert!(!since_forced.contains("stream to a peer"), "{since_forced}");
-    assert_eq!(count(&nodes[1]).await, 2);
+    assert_eq!(nodes[1].count_keys().await, 2);
 }
 
 /// A client ends its watch for good when it is told that there is no leader, so a member that starts must not say that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_wants_a_leader_waits_for_a_starting_member() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 3);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    let mut nodes = started(folder.path(), 3, &[]);
     for node in &mut nodes {
         node.terminate();
     }
@@ -207,10 +165,7 @@ async fn a_watch_that_wants_a_leader_waits_for_a_starting_member() {
     let channel = nodes[0].channel().await;
     let watch = tokio::spawn(async move {
         loop {
-            let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
-            let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-            let mut request = tonic::Request::new(tokio_stream::iter([create]).chain(tokio_stream::pending()));
-            request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+            let request = requiring_leader(tokio_stream::iter([watch_key("k")]).chain(tokio_stream::pending()));
             match WatchClient::new(channel.clone()).watch(request).await {
                 Ok(mut stream) => return stream.get_mut().message().await.unwrap().expect("a reply"),
                 // After a while it says this, and clients ask again.

@@ -55,6 +55,8 @@ mod websocket;
 
 #[path = "support/authority.rs"]
 mod authority;
+#[path = "support/calls.rs"]
+mod calls;
 #[path = "support/etcd.rs"]
 mod etcd;
 #[path = "support/http2.rs"]

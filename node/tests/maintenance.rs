@@ -6,37 +6,18 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use tonic::Code;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
-use crate::process::{Node, cluster, http_get, wait_for};
-
-/// A running cluster, each member with these flags.
-fn started(folder: &tempfile::TempDir, size: usize, flags: &[(&str, &str)]) -> Vec<Node> {
-    let mut nodes = cluster(folder.path(), size);
-    for node in &mut nodes {
-        flags.iter().for_each(|(name, value)| node.flag(name, value));
-        node.start();
-    }
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    nodes
-}
+use crate::calls::{get, op, refusal};
+use crate::process::{Node, http_get, started, started_alone, wait_for};
 
 fn put(key: &str, bytes: usize) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: vec![b'v'; bytes].into(), ..Default::default() }
 }
 
-fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
-    let status = result.expect_err("the call must fail");
-    (status.code(), status.message().to_owned())
-}
-
 async fn maintenance(node: &Node) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(node.channel().await)
-}
-
-async fn member_id(node: &Node) -> u64 {
-    maintenance(node).await.status(pb::StatusRequest {}).await.unwrap().into_inner().header.unwrap().member_id
 }
 
 /// All alarms, with the names that etcd gives them.
@@ -58,7 +39,7 @@ async fn act(node: &Node, action: AlarmAction, member_id: u64, alarm: pb::AlarmT
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_store_refuses_writes_until_it_has_room_again() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3, &[("--quota-backend-bytes", "20000")]);
+    let mut nodes = started(&folder, 3, &["--quota-backend-bytes=20000"]);
     let no_space = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
     let mut revision = 0;
     for _ in 0..4 {
@@ -66,14 +47,13 @@ async fn a_full_store_refuses_writes_until_it_has_room_again() {
     }
     assert_eq!(alarms(&nodes[1]).await, [], "it has applied all of them by now");
     assert_eq!(refusal(nodes[1].kv().await.put(put("a", 4000)).await), no_space);
-    let full = member_id(&nodes[1]).await;
+    let full = nodes[1].status().await.header.unwrap().member_id;
     for node in &nodes {
         // Raised before the refusal; every member learns of it in the order of the log.
         assert_eq!(alarms(node).await, [(full, "NOSPACE")]);
         assert_eq!(refusal(node.kv().await.put(put("b", 1)).await), no_space, "whatever its size");
         let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
         assert_eq!(refusal(LeaseClient::new(node.channel().await).lease_grant(grant).await), no_space);
-        let op = |request| pb::RequestOp { request: Some(request) };
         let inner = pb::TxnRequest {
             failure: vec![op(pb::request_op::Request::RequestPut(put("b", 1)))],
             ..Default::default()
@@ -81,7 +61,7 @@ async fn a_full_store_refuses_writes_until_it_has_room_again() {
         let txn =
             pb::TxnRequest { success: vec![op(pb::request_op::Request::RequestTxn(inner))], ..Default::default() };
         assert_eq!(refusal(node.kv().await.txn(txn).await), no_space);
-        let status = maintenance(node).await.status(pb::StatusRequest {}).await.unwrap().into_inner();
+        let status = node.status().await;
         assert_eq!(status.errors, [format!("memberID:{full} alarm:NOSPACE")]);
         assert_eq!(status.db_size_quota, 20_000);
         let health = http_get(node.client_port, "/health");
@@ -103,8 +83,7 @@ async fn a_full_store_refuses_writes_until_it_has_room_again() {
     assert_eq!(alarms(&nodes[0]).await, [(full, "NOSPACE")]);
     // It lasts over restarts, as the space does.
     nodes[1].kill();
-    nodes[1].start();
-    nodes[1].wait_ready(2);
+    nodes[1].start_and_wait();
     assert_eq!(alarms(&nodes[1]).await, [(full, "NOSPACE")]);
     assert_eq!(refusal(nodes[1].kv().await.put(put("b", 1)).await), no_space);
 
@@ -121,19 +100,18 @@ async fn a_full_store_refuses_writes_until_it_has_room_again() {
 #[ignore = "slow: waits for the retention"]
 async fn a_member_that_restarts_more_often_than_its_retention_compacts() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = started(&folder, 1, &[("--auto-compaction-retention", "10s")]).remove(0);
+    let mut node = started_alone(&folder, &["--auto-compaction-retention=10s"]);
     for _ in 0..2 {
         node.kv().await.put(put("a", 1)).await.unwrap();
     }
     let first = pb::RangeRequest { key: "a".into(), revision: 2, ..Default::default() };
-    for starts in 2..40 {
+    for _ in 0..38 {
         tokio::time::sleep(Duration::from_secs(3)).await;
         if let Err(status) = node.kv().await.range(first.clone()).await {
             return assert!(status.message().ends_with("has been compacted"), "{status}");
         }
         node.kill();
-        node.start();
-        node.wait_ready(starts);
+        node.start_and_wait();
     }
     panic!("the member never compacts");
 }
@@ -141,7 +119,7 @@ async fn a_member_that_restarts_more_often_than_its_retention_compacts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_alarm_stops_writes_and_not_reads() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, 1, &[]).remove(0);
+    let node = started_alone(&folder, &[]);
     let mut kv = node.kv().await;
     kv.put(put("a", 1)).await.unwrap();
     assert_eq!(act(&node, AlarmAction::Activate, 7, pb::AlarmType::None).await, NO_MEMBERS);
@@ -154,18 +132,13 @@ async fn a_corrupt_alarm_stops_writes_and_not_reads() {
     let delete = pb::DeleteRangeRequest { key: "a".into(), ..Default::default() };
     assert_eq!(refusal(kv.delete_range(delete).await), corrupt);
     assert_eq!(refusal(kv.compact(pb::CompactionRequest { revision: 2, physical: false }).await), corrupt);
-    let get = pb::RangeRequest { key: "a".into(), ..Default::default() };
-    assert_eq!(kv.range(get).await.unwrap().into_inner().count, 1);
+    assert_eq!(kv.range(get("a")).await.unwrap().into_inner().count, 1);
     assert!(http_get(node.client_port, "/health").contains("ALARM CORRUPT"));
     let ready = http_get(node.client_port, "/readyz");
     assert!(ready.contains("[-]data_corruption failed: alarm activated: CORRUPT\n"), "{ready}");
     assert!(http_get(node.client_port, "/livez").ends_with("ok\n"));
     assert_eq!(act(&node, AlarmAction::Deactivate, 7, pb::AlarmType::Corrupt).await, [7]);
     kv.put(put("a", 1)).await.unwrap();
-}
-
-fn refused_by(code: Code, text: &str) -> (Code, String) {
-    (code, text.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,24 +155,24 @@ async fn all_members_have_the_same_hash_as_etcd() {
     }
     for node in &nodes {
         // A read through the log: this member has applied everything.
-        node.kv().await.range(pb::RangeRequest { key: "a".into(), ..Default::default() }).await.unwrap();
+        node.kv().await.range(get("a")).await.unwrap();
         let mut client = maintenance(node).await;
         for (revision, hash, at) in [(0, 2_563_944_494, 6), (3, 1_827_592_406, 3), (6, 2_563_944_494, 6)] {
             let reply = client.hash_kv(pb::HashKvRequest { revision }).await.unwrap().into_inner();
             assert_eq!((reply.hash, reply.hash_revision, reply.compact_revision), (hash, at, -1));
             assert_eq!(reply.header.unwrap().revision, 6);
         }
-        let future = refused_by(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
+        let future = (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision".to_owned());
         assert_eq!(refusal(client.hash_kv(pb::HashKvRequest { revision: 7 }).await), future);
         assert_ne!(client.hash(pb::HashRequest {}).await.unwrap().into_inner().hash, 0);
     }
     kv.compact(pb::CompactionRequest { revision: 4, physical: false }).await.unwrap();
     for node in &nodes {
-        node.kv().await.range(pb::RangeRequest { key: "a".into(), ..Default::default() }).await.unwrap();
+        node.kv().await.range(get("a")).await.unwrap();
         let mut client = maintenance(node).await;
         let reply = client.hash_kv(pb::HashKvRequest { revision: 0 }).await.unwrap().into_inner();
         assert_eq!((reply.hash, reply.hash_revision, reply.compact_revision), (2_347_218_661, 6, 4));
-        let compacted = refused_by(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+        let compacted = (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted".to_owned());
         assert_eq!(refusal(client.hash_kv(pb::HashKvRequest { revision: 3 }).await), compacted);
     }
 }
@@ -208,7 +181,7 @@ async fn all_members_have_the_same_hash_as_etcd() {
 #[ignore = "slow: writes a lot of data"]
 async fn defragmentation_frees_space_while_the_member_serves() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, 1, &[]).remove(0);
+    let node = started_alone(&folder, &[]);
     let mut kv = node.kv().await;
     let mut random = 7_u64;
     for n in 0..60 {
@@ -239,8 +212,7 @@ async fn defragmentation_frees_space_while_the_member_serves() {
     client.defragment(pb::DefragmentRequest {}).await.unwrap();
     let status = client.status(pb::StatusRequest {}).await.unwrap().into_inner();
     assert!((2_400_000..6_000_000).contains(&status.db_size), "{status:?}");
-    let is_small =
-        async || (2_400_000..6_000_000).contains(&crate::compression::metric(&node, "quorate_disk_table_bytes"));
+    let is_small = async || (2_400_000..6_000_000).contains(&crate::budget::metric(&node, "quorate_disk_table_bytes"));
     wait_for("the tables shrink", &node, is_small).await;
     writes.await.unwrap();
     let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
@@ -251,7 +223,7 @@ async fn defragmentation_frees_space_while_the_member_serves() {
 #[ignore = "slow: writes a lot of data"]
 async fn memory_that_many_lists_have_taken_is_given_back() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, 1, &[]).remove(0);
+    let node = started_alone(&folder, &[]);
     let mut kv = node.kv().await.max_decoding_message_size(usize::MAX);
     for n in 0..1000 {
         let value = vec![7; 2000].into();
@@ -288,18 +260,18 @@ async fn memory_that_many_lists_have_taken_is_given_back() {
 async fn a_downgrade_is_validated_enabled_and_cancelled() {
     use pb::downgrade_request::DowngradeAction;
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder, 1, &[]).remove(0);
+    let node = started_alone(&folder, &[]);
     let mut client = maintenance(&node).await;
     let downgrade = |action: DowngradeAction, version: &str| pb::DowngradeRequest {
         action: action.into(),
         version: version.to_owned(),
     };
     for action in [DowngradeAction::Validate, DowngradeAction::Enable] {
-        let wrong = refused_by(Code::InvalidArgument, "etcdserver: wrong downgrade target version format");
+        let wrong = (Code::InvalidArgument, "etcdserver: wrong downgrade target version format".to_owned());
         for text in ["", "three", "3", "3.x"] {
             assert_eq!(refusal(client.downgrade(downgrade(action, text)).await), wrong);
         }
-        let invalid = refused_by(Code::InvalidArgument, "etcdserver: invalid downgrade target version");
+        let invalid = (Code::InvalidArgument, "etcdserver: invalid downgrade target version".to_owned());
         for text in ["3.5.0", "3.7", "2.6.0"] {
             assert_eq!(refusal(client.downgrade(downgrade(action, text)).await), invalid);
         }
@@ -310,7 +282,7 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
     let status = client.status(pb::StatusRequest {}).await.unwrap().into_inner().downgrade_info.unwrap();
     assert_eq!((status.enabled, status.target_version.as_str()), (true, "3.6.0"));
     for action in [DowngradeAction::Validate, DowngradeAction::Enable] {
-        let under_way = refused_by(Code::FailedPrecondition, "etcdserver: cluster has a downgrade job in progress");
+        let under_way = (Code::FailedPrecondition, "etcdserver: cluster has a downgrade job in progress".to_owned());
         assert_eq!(refusal(client.downgrade(downgrade(action, "3.6.0")).await), under_way);
     }
     client.downgrade(downgrade(DowngradeAction::Cancel, "")).await.unwrap();

@@ -3,36 +3,26 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
+use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_member::rpc::Rpc;
 use quorate_member::service::Method as _;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::process::{self, Node, add, cluster, joiner};
+use crate::calls::{put, refusal};
+use crate::process::{self, Node, add, joiner, started, started_alone, until_ok, wait_for};
 
 async fn client(node: &Node) -> ClusterClient<Channel> {
     ClusterClient::new(node.channel().await)
 }
 
-fn started(folder: &tempfile::TempDir, size: usize) -> Vec<Node> {
-    let mut nodes = cluster(folder.path(), size);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    nodes
-}
-
 async fn list(node: &Node) -> Vec<pb::Member> {
-    let until = Instant::now() + Duration::from_secs(60);
-    loop {
-        match client(node).await.member_list(pb::MemberListRequest { linearizable: true }).await {
-            Ok(answer) => return answer.into_inner().members,
-            Err(status) => assert!(Instant::now() < until, "{status}"),
-        }
-    }
+    let request = pb::MemberListRequest { linearizable: true };
+    until_ok(node, async || client(node).await.member_list(request).await).await.into_inner().members
 }
 
 async fn id_of(name: &str, by: &Node) -> u64 {
@@ -40,26 +30,8 @@ async fn id_of(name: &str, by: &Node) -> u64 {
 }
 
 async fn remove(by: &Node, id: u64) -> Vec<pb::Member> {
-    let until = Instant::now() + Duration::from_secs(60);
-    loop {
-        match client(by).await.member_remove(pb::MemberRemoveRequest { id }).await {
-            Ok(removed) => return removed.into_inner().members,
-            Err(status) => assert!(Instant::now() < until, "{status}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-async fn put(node: &Node, key: &str) -> Result<(), Status> {
-    let request = pb::PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    node.kv().await.put(request).await.map(drop)
-}
-
-async fn eventually_put(node: &Node, key: &str) {
-    let until = Instant::now() + Duration::from_secs(30);
-    while let Err(status) = put(node, key).await {
-        assert!(Instant::now() < until, "{status}");
-    }
+    let request = pb::MemberRemoveRequest { id };
+    until_ok(by, async || client(by).await.member_remove(request).await).await.into_inner().members
 }
 
 async fn keys(node: &Node) -> Vec<String> {
@@ -74,15 +46,14 @@ fn load(node: &Node) -> (Arc<AtomicBool>, tokio::task::JoinHandle<Vec<String>>) 
     let (stopped, port) = (Arc::clone(&stop), node.client_port);
     let writer = tokio::spawn(async move {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
-        let mut kv = quorate_api::etcdserverpb::kv_client::KvClient::new(endpoint.connect_lazy());
+        let mut kv = KvClient::new(endpoint.connect_lazy());
         let mut acknowledged = Vec::new();
         for n in 0.. {
             if stopped.load(Ordering::Relaxed) {
                 break;
             }
             let key = format!("load{n:06}");
-            let request = pb::PutRequest { key: key.clone().into(), value: "v".into(), ..Default::default() };
-            if kv.put(request).await.is_ok() {
+            if kv.put(put(&key, "v")).await.is_ok() {
                 acknowledged.push(key);
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -101,7 +72,7 @@ fn assert_kept(acknowledged: &[String], found: &[String]) {
 #[ignore = "slow: runs a cluster under load"]
 async fn a_cluster_grows_to_five_and_shrinks_to_two_under_load_without_loss() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 1);
+    let mut nodes = started(&folder, 1, &[]);
     let (stop, writer) = load(&nodes[0]);
     for n in 2..=5 {
         let mut node = joiner(folder.path(), n);
@@ -109,16 +80,11 @@ async fn a_cluster_grows_to_five_and_shrinks_to_two_under_load_without_loss() {
         assert_eq!(added.header.unwrap().revision, 0, "etcd leaves it out");
         let member = added.member.unwrap();
         assert_eq!((member.name.as_str(), &member.peer_ur_ls[..]), ("", &[node.peer_url()][..]));
-        node.start();
-        node.wait_ready(1);
+        node.start_and_wait();
         nodes.push(node);
     }
-    let names = |members: &[pb::Member]| members.iter().map(|member| member.name.clone()).collect::<Vec<_>>();
-    let until = Instant::now() + Duration::from_secs(30);
-    while names(&list(&nodes[4]).await).contains(&String::new()) {
-        assert!(Instant::now() < until, "a member does not publish itself");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let all_have_names = async || list(&nodes[4]).await.iter().all(|member| !member.name.is_empty());
+    wait_for("a member does not publish itself", &nodes[4], all_have_names).await;
     assert_eq!(list(&nodes[4]).await, list(&nodes[0]).await);
     // The last one is asked to go by itself, the first one leads or did.
     for gone in [4, 0, 2] {
@@ -135,13 +101,13 @@ async fn a_cluster_grows_to_five_and_shrinks_to_two_under_load_without_loss() {
         assert!(nodes[gone].log().contains("server is stopping"), "{}", nodes[gone].log());
     }
     assert_eq!(list(&nodes[1]).await.len(), 2);
-    eventually_put(&nodes[3], "last").await;
+    nodes[3].eventually_write("last").await;
     let acknowledged = writer.await.unwrap();
     assert!(acknowledged.len() > 100, "only {} writes got through", acknowledged.len());
     assert_kept(&acknowledged, &keys(&nodes[3]).await);
     // Two are left: both are needed.
     nodes[1].kill();
-    let alone = tokio::time::timeout(Duration::from_secs(2), put(&nodes[3], "alone")).await;
+    let alone = tokio::time::timeout(Duration::from_secs(2), nodes[3].write("alone")).await;
     assert!(alone.is_err() || alone.unwrap().is_err(), "one of two wrote alone");
 }
 
@@ -149,38 +115,31 @@ async fn a_cluster_grows_to_five_and_shrinks_to_two_under_load_without_loss() {
 #[ignore = "slow: starts many processes"]
 async fn a_dead_member_is_replaced_at_its_own_address_and_the_new_one_votes() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
-    put(&nodes[0], "before").await.unwrap();
+    let mut nodes = started(&folder, 3, &[]);
+    nodes[0].write("before").await.unwrap();
     let dead = id_of("m3", &nodes[0]).await;
-    nodes[2].kill();
-    std::fs::remove_dir_all(nodes[2].data_dir()).unwrap();
+    nodes[2].wipe();
     assert_eq!(remove(&nodes[1], dead).await.len(), 2);
     let again = client(&nodes[1]).await.member_remove(pb::MemberRemoveRequest { id: dead }).await.unwrap_err();
     assert_eq!((again.code(), again.message()), (Code::NotFound, "etcdserver: member not found"));
     let mut next = nodes.pop().unwrap();
     let added = add(&nodes[0], &mut next, false).await;
     assert_ne!(added.member.unwrap().id, dead, "an ID is used once");
-    next.start();
-    next.wait_ready(2);
+    next.start_and_wait();
     // It starts again from its own data, whatever it is told about the cluster's beginning.
     assert_eq!(next.terminate().0, Some(143));
-    next.start();
-    next.wait_ready(3);
+    next.start_and_wait();
     // A member that reports ready votes, so another member can fail at once.
     nodes[0].kill();
-    eventually_put(&next, "after").await;
+    next.eventually_write("after").await;
     assert_eq!(keys(&next).await, ["after", "before"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_serves_few_calls_and_votes_once_it_is_promoted() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 2);
-    put(&nodes[0], "k").await.unwrap();
-    let refused = |result: Result<_, Status>| {
-        let status = result.map(|_: tonic::Response<()>| ()).unwrap_err();
-        (status.code(), status.message().to_owned())
-    };
+    let mut nodes = started(&folder, 2, &[]);
+    nodes[0].write("k").await.unwrap();
     let text = |code, text: &str| (code, format!("etcdserver: {text}"));
     let mut learner = joiner(folder.path(), 3);
     // A member refuses additions for five seconds after its own start, so all requests go to the member that accepts this one.
@@ -190,38 +149,31 @@ async fn a_learner_serves_few_calls_and_votes_once_it_is_promoted() {
     let promote = pb::MemberPromoteRequest { id };
     let early = client(&nodes[1]).await.member_promote(promote).await;
     let not_ready = text(Code::FailedPrecondition, "can only promote a learner member which is in sync with leader");
-    assert_eq!(refused(early.map(|it| it.map(drop))), not_ready);
+    assert_eq!(refusal(early), not_ready);
     let mut more = pb::MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".into()], is_learner: true };
     let second = client(&nodes[1]).await.member_add(more.clone()).await;
     let too_many = text(Code::FailedPrecondition, "too many learner members in cluster");
-    assert_eq!(refused(second.map(|it| it.map(drop))), too_many);
+    assert_eq!(refusal(second), too_many);
     more.peer_ur_ls = vec![nodes[0].peer_url()];
     let known = client(&nodes[1]).await.member_add(more.clone()).await;
     let exists = text(Code::FailedPrecondition, "Peer URLs already exists");
-    assert_eq!(refused(known.map(|it| it.map(drop))), exists);
+    assert_eq!(refusal(known), exists);
     more.peer_ur_ls = vec!["127.0.0.1:1".into()];
     let malformed = client(&nodes[1]).await.member_add(more).await;
     let invalid = text(Code::InvalidArgument, "given member URLs are invalid");
-    assert_eq!(refused(malformed.map(|it| it.map(drop))), invalid);
+    assert_eq!(refusal(malformed), invalid);
 
     learner.start();
     let local = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
-    let until = Instant::now() + Duration::from_secs(30);
-    loop {
-        let found = match learner.try_channel().await {
-            Some(channel) => kv(channel).range(local.clone()).await.map(|found| found.into_inner().count),
-            None => Ok(0),
-        };
-        if matches!(found, Ok(1)) {
-            break;
-        }
-        assert!(Instant::now() < until, "the learner does not catch up: {found:?}\n{}", learner.log());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let has_key = async || {
+        let Some(channel) = learner.try_channel().await else { return false };
+        KvClient::new(channel).range(local.clone()).await.is_ok_and(|found| found.get_ref().count == 1)
+    };
+    wait_for("the learner does not catch up", &learner, has_key).await;
     let linearizable = learner.kv().await.range(pb::RangeRequest { serializable: false, ..local }).await;
     let unsupported = text(Code::FailedPrecondition, "rpc not supported for learner");
-    assert_eq!(refused(linearizable.map(|it| it.map(drop))), unsupported);
-    assert_eq!(refused(put(&learner, "x").await.map(tonic::Response::new)), unsupported);
+    assert_eq!(refusal(linearizable), unsupported);
+    assert_eq!(refusal(learner.write("x").await), unsupported);
     // It says so to everything else, and before anything else; but it lives, as far as its own probes go.
     let answered = [
         pb::StatusRequest::PATH,
@@ -235,7 +187,7 @@ async fn a_learner_serves_few_calls_and_votes_once_it_is_promoted() {
         if answered.contains(&path) {
             answer.expect(path);
         } else {
-            assert_eq!(refused(answer.map(tonic::Response::new)), unsupported, "{path}");
+            assert_eq!(refusal(answer), unsupported, "{path}");
         }
     }
     assert!(process::http_get(learner.client_port, "/health").contains(r#""health":"true""#));
@@ -243,20 +195,13 @@ async fn a_learner_serves_few_calls_and_votes_once_it_is_promoted() {
     assert!(ready.contains("[-]non_learner failed: not supported for learner"), "{ready}");
     assert!(ready.contains("[+]linearizable_read ok"), "{ready}");
 
-    let until = Instant::now() + Duration::from_secs(30);
-    let promoted = loop {
-        match client(&nodes[1]).await.member_promote(promote).await {
-            Ok(promoted) => break promoted.into_inner().members,
-            Err(status) => assert!(Instant::now() < until, "{status}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
-    assert!(promoted.iter().all(|member| !member.is_learner));
+    let promoted = until_ok(&nodes[1], async || client(&nodes[1]).await.member_promote(promote).await).await;
+    assert!(promoted.get_ref().members.iter().all(|member| !member.is_learner));
     let voting = client(&nodes[1]).await.member_promote(promote).await;
     let no_learner = text(Code::FailedPrecondition, "can only promote a learner member");
-    assert_eq!(refused(voting.map(|it| it.map(drop))), no_learner);
+    assert_eq!(refusal(voting), no_learner);
     nodes[0].kill();
-    eventually_put(&learner, "x").await;
+    learner.eventually_write("x").await;
 }
 
 /// Sends an empty message to `path` and takes the first answer, whatever it says.
@@ -270,16 +215,10 @@ async fn empty(node: &Node, path: &'static str) -> Result<(), Status> {
     first.expect("an answer comes").map(drop)
 }
 
-fn kv(channel: Channel) -> quorate_api::etcdserverpb::kv_client::KvClient<Channel> {
-    quorate_api::etcdserverpb::kv_client::KvClient::new(channel)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_joins_while_others_have_never_started() {
     let folder = tempfile::tempdir().unwrap();
-    let mut first = cluster(folder.path(), 1).remove(0);
-    first.add_flags(&["--max-learners=3", "--strict-reconfig-check=false"]);
-    first.start_and_wait();
+    let first = started_alone(folder.path(), &["--max-learners=3", "--strict-reconfig-check=false"]);
     let mut added = [2, 3, 4].map(|number| joiner(folder.path(), number));
     for node in &mut added {
         add(&first, node, true).await;
@@ -292,7 +231,7 @@ async fn a_member_joins_while_others_have_never_started() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_not_added_cannot_join() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(&folder, 1);
+    let nodes = started(&folder, 1, &[]);
     let mut stranger = joiner(folder.path(), 2);
     stranger.joins(&list(&nodes[0]).await, 0);
     stranger.start();
@@ -307,45 +246,40 @@ async fn a_member_that_was_not_added_cannot_join() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_moves_is_found_at_its_new_address() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
-    let flags = nodes[2].flags();
-    let initial_cluster = &flags[flags.iter().position(|flag| flag == "--initial-cluster").unwrap() + 1];
+    let mut nodes = started(&folder, 3, &[]);
+    let initial_cluster = &nodes[2].flag_value("--initial-cluster");
     let id = id_of("m3", &nodes[0]).await;
     nodes[2].kill();
     nodes[2].moves();
     let update = pb::MemberUpdateRequest { id, peer_ur_ls: vec![nodes[2].peer_url()] };
     let members = client(&nodes[0]).await.member_update(update).await.unwrap().into_inner().members;
     assert!(members.iter().any(|member| member.id == id && member.peer_ur_ls == [nodes[2].peer_url()]));
-    put(&nodes[0], "k").await.unwrap();
+    nodes[0].write("k").await.unwrap();
     nodes[2].flag("--initial-cluster", initial_cluster);
-    nodes[2].start();
-    nodes[2].wait_ready(2);
+    nodes[2].start_and_wait();
     nodes[0].kill();
-    eventually_put(&nodes[2], "x").await;
+    nodes[2].eventually_write("x").await;
 }
 
 /// Writes `k` before its disk is replaced, and `x` once it serves again.
 async fn comes_back_with_another_disk(node: &mut Node) {
-    put(node, "k").await.unwrap();
-    node.kill();
-    std::fs::remove_dir_all(node.data_dir()).unwrap();
-    node.start();
-    node.wait_ready(2);
-    eventually_put(node, "x").await;
+    node.write("k").await.unwrap();
+    node.wipe();
+    node.start_and_wait();
+    node.eventually_write("x").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_new_disk_finds_those_that_have_moved_since_its_command_line_was_written() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
+    let mut nodes = started(&folder, 3, &[]);
     for moved in [1, 2] {
         let id = id_of(&nodes[moved].name, &nodes[0]).await;
         nodes[moved].kill();
         nodes[moved].moves();
         let update = pb::MemberUpdateRequest { id, peer_ur_ls: vec![nodes[moved].peer_url()] };
         client(&nodes[0]).await.member_update(update).await.unwrap();
-        nodes[moved].start();
-        nodes[moved].wait_ready(2);
+        nodes[moved].start_and_wait();
     }
     comes_back_with_another_disk(&mut nodes[0]).await;
 }
@@ -354,22 +288,20 @@ async fn a_member_with_a_new_disk_finds_those_that_have_moved_since_its_command_
 #[ignore = "slow: it rebuilds a member three times"]
 async fn an_outdated_initial_cluster_rebuilds_a_member_but_not_a_removed_one() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 4);
+    let mut nodes = started(&folder, 4, &[]);
     remove(&nodes[0], id_of("m4", &nodes[0]).await).await;
     nodes[3].kill();
-    eventually_put(&nodes[0], "k").await;
+    nodes[0].eventually_write("k").await;
     let members = list(&nodes[0]).await;
     let (first, own) = (format!("m1={}", nodes[0].peer_url()), format!("m3={}", nodes[2].peer_url()));
     // With `new`, the last list describes a cluster with another ID.
     let lists = [("existing", None), ("existing", Some(first.clone())), ("new", Some(format!("{first},{own}")))];
-    for (earlier, (state, initial_cluster)) in lists.into_iter().enumerate() {
+    for (state, initial_cluster) in lists {
         let node = &mut nodes[2];
-        node.kill();
-        std::fs::remove_dir_all(node.data_dir()).unwrap();
+        node.wipe();
         node.flag("--initial-cluster-state", state);
         initial_cluster.iter().for_each(|list| node.flag("--initial-cluster", list));
-        node.start();
-        node.wait_ready(earlier + 2);
+        node.start_and_wait();
         assert_eq!(list(node).await, members);
         assert_eq!(keys(node).await, ["k"]);
     }
@@ -390,19 +322,15 @@ async fn an_outdated_initial_cluster_rebuilds_a_member_but_not_a_removed_one() {
 #[ignore = "slow: it waits for an election and a recovery"]
 async fn a_leader_that_loses_its_disk_rejoins_instead_of_bootstrapping_again() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 1);
+    let mut nodes = started(&folder, 1, &[]);
     for n in 2..=3 {
         let mut node = joiner(folder.path(), n);
         let id = add(&nodes[0], &mut node, true).await.member.unwrap().id;
-        node.start();
-        node.wait_ready(1);
+        node.start_and_wait();
         nodes.push(node);
-        let until = Instant::now() + Duration::from_secs(30);
         // Once that is answered it votes.
-        while let Err(status) = client(&nodes[0]).await.member_promote(pb::MemberPromoteRequest { id }).await {
-            assert!(Instant::now() < until, "{status}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let promote = pb::MemberPromoteRequest { id };
+        until_ok(&nodes[0], async || client(&nodes[0]).await.member_promote(promote).await).await;
     }
     comes_back_with_another_disk(&mut nodes[0]).await;
     assert_eq!(keys(&nodes[0]).await, ["k", "x"]);

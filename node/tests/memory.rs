@@ -2,14 +2,14 @@
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 use tonic::Code;
 
 use crate::budget::{metric, refusals};
-use crate::process::{Node, cluster, try_http_get, wait_for};
+use crate::calls::watch_key;
+use crate::process::{Node, cluster, start_all, started_alone, try_http_get, wait_for};
 
 const LIMIT_BYTES: usize = 32 << 20;
 const CLIENTS: &str = r#"quorate_memory_held_bytes{by="clients"}"#;
@@ -19,18 +19,12 @@ fn start(size: usize) -> (TempDir, Vec<Node>) {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = cluster(directory.path(), size);
     nodes[0].flag("--memory-limit-bytes", &LIMIT_BYTES.to_string());
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(&mut nodes);
     (directory, nodes)
 }
 
 fn put(number: usize, key_bytes: usize) -> pb::PutRequest {
     pb::PutRequest { key: format!("k{number}{}", "-".repeat(key_bytes)).into(), ..Default::default() }
-}
-
-fn watch() -> pb::WatchRequest {
-    let create = pb::WatchCreateRequest { key: "k0".into(), ..Default::default() };
-    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
 /// Deletes all keys, and compacts before and after a small write, as the NOSPACE runbook does.
@@ -50,7 +44,7 @@ async fn leaked_streams_are_refused_while_another_connection_is_served() {
     let mut leaker = WatchClient::new(node.channel().await);
     let refusal = loop {
         assert!(leaked.len() < 10_000, "no stream is refused");
-        match leaker.watch(tokio_stream::once(watch())).await {
+        match leaker.watch(tokio_stream::once(watch_key("k0"))).await {
             Ok(stream) => leaked.push(stream),
             Err(status) if status.code() == Code::ResourceExhausted => break status,
             // The member's own memory has grown at the last moment, so it has closed the connection.
@@ -59,7 +53,7 @@ async fn leaked_streams_are_refused_while_another_connection_is_served() {
     };
     assert!(refusal.message().contains("client ip:127.0.0.1 already holds"), "{refusal}");
     let mut other =
-        WatchClient::new(node.channel().await).watch(tokio_stream::once(watch())).await.unwrap().into_inner();
+        WatchClient::new(node.channel().await).watch(tokio_stream::once(watch_key("k0"))).await.unwrap().into_inner();
     assert!(!other.message().await.unwrap().unwrap().canceled);
     node.kv().await.put(put(0, 0)).await.unwrap();
     assert_eq!(other.message().await.unwrap().unwrap().events.len(), 1);
@@ -122,8 +116,7 @@ async fn a_small_member_steps_aside_and_returns_after_a_compaction() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_threads_that_have_built_large_replies_exit() {
     let directory = tempfile::tempdir().unwrap();
-    let node = &mut cluster(directory.path(), 1)[0];
-    node.start_and_wait();
+    let node = &started_alone(&directory, &[]);
     let mut kv = node.kv().await;
     kv.put(pb::PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..Default::default() }).await.unwrap();
     let get = pb::RangeRequest { key: "k".into(), ..Default::default() };

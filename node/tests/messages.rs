@@ -13,9 +13,7 @@ use quorate_launcher::programs;
 use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
 use serde_json::Value;
 
-use crate::process::{Node, cluster, free_port, run};
-
-const READY: &str = "ready to serve client requests";
+use crate::process::{Node, READY, cluster, free_port, run};
 
 fn server() -> Command {
     programs::command(env!("CARGO_BIN_EXE_quorate"))

@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_api::etcdserverpb as pb;
-
-use crate::process::{Node, cluster, http_get};
+use crate::calls::{get, put};
+use crate::process::{Node, cluster, http_get, started};
 
 /// The value of the series that begins with this; `None` if there is none.
 fn metric(node: &Node, series: &str) -> Option<f64> {
@@ -20,10 +19,6 @@ fn wait_for(node: &Node, series: &str, is_right: impl Fn(f64) -> bool) {
     }
 }
 
-fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_requests_are_logged_with_etcds_messages_and_without_values() {
     let folder = tempfile::tempdir().unwrap();
@@ -31,11 +26,10 @@ async fn slow_requests_are_logged_with_etcds_messages_and_without_values() {
     // Everything takes longer than that.
     node.flag("--warning-apply-duration", "1ns");
     node.flag("--warning-unary-request-duration", "1ns");
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     let mut kv = node.kv().await;
     kv.put(put("the-key", "a-secret")).await.unwrap();
-    let range = pb::RangeRequest { key: "the-key".into(), ..Default::default() };
+    let range = get("the-key");
     kv.range(range).await.unwrap();
     assert!(metric(&node, "etcd_server_slow_apply_total").unwrap() >= 2.0);
     node.terminate(); // The last lines may still be queued.
@@ -55,9 +49,7 @@ async fn slow_requests_are_logged_with_etcds_messages_and_without_values() {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_measure_each_other() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 3);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    let mut nodes = started(folder.path(), 3, &[]);
     nodes[0].kv().await.put(put("k", "v")).await.unwrap();
     for node in &nodes {
         for series in [

@@ -10,7 +10,8 @@ use quorate_api::v3electionpb::LeaderRequest;
 use quorate_api::v3electionpb::election_client::ElectionClient;
 use quorate_core::rng::Rng;
 
-use crate::process::cluster;
+use crate::calls::op;
+use crate::process::started_alone;
 
 /// A txn that puts one candidate's key and perhaps deletes another's.
 fn change(put: Option<u64>, delete: Option<u64>) -> pb::TxnRequest {
@@ -18,15 +19,13 @@ fn change(put: Option<u64>, delete: Option<u64>) -> pb::TxnRequest {
     let put = put.map(|number| Request::RequestPut(pb::PutRequest { key: key(number), ..Default::default() }));
     let delete = delete.map(|number| pb::DeleteRangeRequest { key: key(number), ..Default::default() });
     let ops = put.into_iter().chain(delete.map(Request::RequestDeleteRange));
-    pb::TxnRequest { success: ops.map(|op| pb::RequestOp { request: Some(op) }).collect(), ..Default::default() }
+    pb::TxnRequest { success: ops.map(op).collect(), ..Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_change_of_the_leader_is_observed_in_order() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.start();
-    node.wait_ready(1);
+    let node = started_alone(folder.path(), &[]);
     let mut kv = node.kv().await;
     let first = kv.txn(change(Some(0), None)).await.unwrap().into_inner().header.unwrap().revision;
     let mut elections = ElectionClient::new(node.channel().await);
@@ -43,7 +42,7 @@ async fn every_change_of_the_leader_is_observed_in_order() {
         calls.spawn(async move {
             let reply = kv.txn(change(put, delete)).await.unwrap().into_inner();
             let deleted = reply.responses.iter().any(
-                |op| matches!(&op.response, Some(pb::response_op::Response::ResponseDeleteRange(it)) if it.deleted > 0),
+                |done| matches!(&done.response, Some(pb::response_op::Response::ResponseDeleteRange(it)) if it.deleted > 0),
             );
             (put.is_some() || deleted).then_some((reply.header.unwrap().revision, (put, delete)))
         });

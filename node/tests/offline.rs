@@ -14,17 +14,13 @@ use quorate_storage::restore::{Restore, RestoreError, restore};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::process::unpack;
+use crate::snapshot::go_on;
 
 /// The hash over all keys, its revision and the compacted one.
 fn hash(path: &Path, revision: Option<i64>) -> (u32, i64, i64) {
     let file = EtcdFile::open(open(path).unwrap()).unwrap();
     let found = file.hash_kv(revision.map(Revision)).unwrap();
     (found.hash, found.revision.0, found.compacted.0)
-}
-
-/// Nobody interrupts the restore.
-fn go_on(_: u64, _: u64) -> ControlFlow<()> {
-    ControlFlow::Continue(())
 }
 
 fn names(path: &Path) -> Vec<String> {

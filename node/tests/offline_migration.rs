@@ -20,8 +20,11 @@ use quorate_launcher::programs;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::auth::with;
+use crate::calls::op;
+use crate::datadir::files::copy;
 use crate::etcd::Etcd;
-use crate::process::{Node, cluster, released, unpack};
+use crate::process::{Node, cluster, released, start_all, unpack};
 
 /// The members of these directories are at the same addresses.
 static ADDRESSES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -47,8 +50,7 @@ pub(crate) fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 async fn hash(node: &Node, revision: i64) -> (u32, i64, i64) {
-    let mut client = MaintenanceClient::new(node.channel().await);
-    let reply = client.hash_kv(pb::HashKvRequest { revision }).await.unwrap().into_inner();
+    let reply = node.hash_kv(revision).await;
     (reply.hash, reply.compact_revision, reply.hash_revision)
 }
 
@@ -73,11 +75,6 @@ async fn check(node: &Node, ids: &[u64]) {
     assert!(list.members.iter().all(|member| member.name.starts_with('m')), "{list:?}");
 }
 
-async fn put(node: &Node, key: &str) -> i64 {
-    let put = pb::PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    node.kv().await.put(put).await.unwrap().into_inner().header.unwrap().revision
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: starts many processes"]
 async fn directories_of_killed_servers_are_converted_whole() {
@@ -87,15 +84,13 @@ async fn directories_of_killed_servers_are_converted_whole() {
         unpack(&format!("etcd/etcd-{version}.tar.xz"), folder.path());
         let mut node = released(folder.path(), 1, PORT).remove(0);
         let before = files(&member(&node));
-        for starts in 1..=2 {
-            node.start();
-            node.wait_ready(starts);
+        for _ in 0..2 {
+            node.start_and_wait();
             check(&node, &[12_973_202_437_825_686_597]).await;
             node.kill();
         }
-        node.start();
-        node.wait_ready(3);
-        assert_eq!(put(&node, "/new").await, 368, "{version}");
+        node.start_and_wait();
+        assert_eq!(node.write("/new").await.unwrap(), 368, "{version}");
 
         // Passwords hold, whether they were in the database or in the log.
         let mut auth = AuthClient::new(node.channel().await);
@@ -124,20 +119,18 @@ async fn members_go_on_with_the_log_that_they_had_in_etcd() {
     let mut nodes = released(folder.path(), 3, PORT);
 
     // A majority is enough.
-    nodes[..2].iter_mut().for_each(Node::start);
-    nodes[..2].iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(&mut nodes[..2]);
     check(&nodes[0], &ids).await;
-    assert_eq!(put(&nodes[1], "/new").await, 368);
+    assert_eq!(nodes[1].write("/new").await.unwrap(), 368);
     // Who comes later follows.
-    nodes[2].start();
-    nodes[2].wait_ready(1);
+    nodes[2].start_and_wait();
     for node in &nodes {
         check(node, &ids).await;
         assert_eq!(hash(node, 0).await, hash(&nodes[0], 0).await);
     }
     // The first one is not needed any more, so the others have all of it.
     nodes[0].kill();
-    assert_eq!(put(&nodes[2], "/newer").await, 369);
+    assert_eq!(nodes[2].write("/newer").await.unwrap(), 369);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,9 +139,8 @@ async fn a_member_that_differed_from_etcd_is_rebuilt_if_it_restarts_after_the_sw
     let folder = tempfile::tempdir().unwrap();
     unpack("etcd/etcd-3.7.1-three.tar.xz", folder.path());
     let mut nodes = released(folder.path(), 3, PORT);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    put(&nodes[2], "/new").await;
+    start_all(&mut nodes);
+    nodes[2].write("/new").await.unwrap();
     nodes[2].terminate();
     let mark = member(&nodes[2]).join("differs");
     fs::write(&mark, "another hash").unwrap();
@@ -156,7 +148,7 @@ async fn a_member_that_differed_from_etcd_is_rebuilt_if_it_restarts_after_the_sw
     nodes[2].start();
     nodes[2].wait_log("starting over as a recovering member");
     nodes[2].wait_ready(2);
-    assert_eq!(put(&nodes[2], "/newer").await, 369);
+    assert_eq!(nodes[2].write("/newer").await.unwrap(), 369);
     assert!(!mark.exists());
 }
 
@@ -171,15 +163,13 @@ async fn a_log_in_a_folder_of_its_own_is_converted() {
     fs::rename(member(&node).join("wal"), &wal).unwrap();
     node.flag("--wal-dir", &wal.display().to_string());
     // An earlier attempt was interrupted.
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     node.kill();
     fs::remove_dir_all(member(&node)).unwrap();
     fs::rename(member(&node).with_file_name("member.etcd"), member(&node)).unwrap();
     fs::remove_file(member(&node).join("taken-over")).unwrap();
-    for starts in 2..=3 {
-        node.start();
-        node.wait_ready(starts);
+    for _ in 0..2 {
+        node.start_and_wait();
         check(&node, &[12_973_202_437_825_686_597]).await;
         node.kill();
     }
@@ -194,10 +184,9 @@ async fn a_survivor_is_converted_as_a_new_cluster() {
     unpack("etcd/etcd-3.7.1-three.tar.xz", folder.path());
     let mut node = released(folder.path(), 3, PORT).remove(0);
     node.add_flags(&["--force-new-cluster", "--force-new-cluster-bump-revision=0"]);
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     check(&node, &[12_973_202_437_825_686_597]).await;
-    assert_eq!(put(&node, "/new").await, 368);
+    assert_eq!(node.write("/new").await.unwrap(), 368);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,8 +201,7 @@ async fn an_interrupted_conversion_is_done_again_or_finished() {
     // Killed while the new folder was made.
     fs::create_dir_all(new.join("member/wal")).unwrap();
     fs::write(new.join("member/wal/0000000000000001.wal"), "half of it").unwrap();
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     node.kill();
     assert!(!new.exists() && original.join("taken-over").exists());
 
@@ -221,8 +209,7 @@ async fn an_interrupted_conversion_is_done_again_or_finished() {
     fs::create_dir(&new).unwrap();
     fs::rename(&member, new.join("member")).unwrap();
     fs::remove_file(original.join("taken-over")).unwrap();
-    node.start();
-    node.wait_ready(2);
+    node.start_and_wait();
     check(&node, &[12_973_202_437_825_686_597]).await;
     node.kill();
     assert!(!new.exists() && original.join("taken-over").exists());
@@ -270,8 +257,7 @@ async fn damaged_directories_are_refused_and_left_as_they_are() {
     fs::remove_file(&name).unwrap();
     refused(&mut node, "the write-ahead log is incomplete");
     fs::write(&name, &whole).unwrap();
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     check(&node, &[12_973_202_437_825_686_597]).await;
 }
 
@@ -286,21 +272,17 @@ async fn directories_that_etcdutl_restored_begin_with_a_majority() {
     fs::copy(folder.path().join("m1/member/snap/db"), &backup).unwrap();
     let mut nodes = cluster(folder.path(), 3);
     for node in &nodes {
-        let flags = node.flags();
-        let flag = |name: &str| flags[flags.iter().position(|flag| flag == name).unwrap() + 1].clone();
         let mut restore = programs::command(&etcdutl);
         restore.args(["snapshot", "restore", "--skip-hash-check"]).arg(&backup);
         for name in ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"] {
-            restore.args([name, &flag(name)]);
+            restore.args([name, &node.flag_value(name)]);
         }
         let output = restore.output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
-    nodes[1..].iter_mut().for_each(Node::start);
-    nodes[1..].iter_mut().for_each(|node| node.wait_ready(1));
-    let revision = put(&nodes[1], "/new").await;
-    nodes[0].start();
-    nodes[0].wait_ready(1);
+    start_all(&mut nodes[1..]);
+    let revision = nodes[1].write("/new").await.unwrap();
+    nodes[0].start_and_wait();
     for node in &nodes {
         node.catch_up().await; // HashKV reads the local state, which may not have the put yet.
         assert_eq!(hash(node, revision).await, hash(&nodes[1], revision).await);
@@ -317,9 +299,8 @@ async fn a_member_that_was_converted_before_a_restore_stays_out() {
     let folder = tempfile::tempdir().unwrap();
     unpack("etcd/etcd-3.7.1-three.tar.xz", folder.path());
     let mut nodes = released(folder.path(), 3, PORT);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    put(&nodes[0], "/lost").await;
+    start_all(&mut nodes);
+    nodes[0].write("/lost").await.unwrap();
     nodes.iter_mut().for_each(Node::kill);
     let backup = folder.path().join("backup.db");
     fs::copy(member(&nodes[0]).with_file_name("member.etcd").join("snap/db"), &backup).unwrap();
@@ -336,9 +317,9 @@ async fn a_member_that_was_converted_before_a_restore_stays_out() {
     }
     nodes.iter_mut().for_each(Node::start);
     nodes[..2].iter_mut().for_each(|node| node.wait_ready(2));
-    let revision = put(&nodes[0], "/new").await;
+    let revision = nodes[0].write("/new").await.unwrap();
     assert_eq!(nodes[2].wait_end(std::time::Duration::from_secs(60)), Some(1), "{}", nodes[2].log());
-    assert_eq!(put(&nodes[1], "/new").await, revision + 1);
+    assert_eq!(nodes[1].write("/new").await.unwrap(), revision + 1);
 }
 
 /// A client that is a user once authentication is on.
@@ -362,11 +343,7 @@ impl Client {
     }
 
     fn ask<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.parse().unwrap());
-        }
-        request
+        with(self.token.as_deref().unwrap_or_default(), message)
     }
 
     /// One change of any kind; it may be refused.
@@ -473,18 +450,6 @@ impl Client {
     }
 }
 
-pub(crate) fn op(request: Op) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let (from, to) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
-        if from.is_dir() { copy(&from, &to) } else { fs::copy(&from, &to).map(drop).unwrap() }
-    }
-}
-
 /// Random changes, the last ones in the write-ahead log alone: a start of etcd and one of Quorate make the same of them.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
@@ -515,8 +480,7 @@ async fn etcd_and_quorate_make_the_same_of_a_killed_server() {
         copy(&theirs, &node.data_dir());
         let etcd = Etcd::start(&theirs);
         let expected = Client::connect(etcd.port).await.state().await;
-        node.start();
-        node.wait_ready(1);
+        node.start_and_wait();
         let found = Client::connect(node.client_port).await.state().await;
         let differs = |(found, expected): &(&String, &String)| found != expected;
         let differences: Vec<_> = found.iter().zip(&expected).filter(differs).collect();

@@ -4,7 +4,7 @@
 use quorate_api::etcdserverpb as pb;
 
 use crate::authority::{Authority, flags};
-use crate::process::{Node, form_cluster, free_port, joiner, wait_for};
+use crate::process::{Node, form_cluster, free_port, joiner, start_all, wait_for};
 
 async fn put(node: &Node) {
     let put = pb::PutRequest { key: "k".into(), value: vec![7; 100_000].into(), ..Default::default() };
@@ -18,8 +18,7 @@ async fn a_member_that_cannot_be_dialled_gets_a_snapshot_and_completes_a_quorum(
     more.extend(["--snapshot-count", "--snapshot-catchup-entries"].map(|flag| (flag, "5".to_owned())));
     let mut nodes = form_cluster((1..=3).map(|n| joiner(folder.path(), n).with_peer_tls()).collect(), &more);
     nodes[2].flag("--listen-peer-urls", &format!("https://127.0.0.1:{}", free_port()));
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(&mut nodes);
     nodes.iter().for_each(Node::wait_counts);
     nodes[0].wait_log("cannot reach a peer at its URLs");
 

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use self::client::{Client, Protocol};
 use self::routes::{KEY, Route, TARGET};
 use crate::auth::{secured, unary};
-use crate::process::{Node, cluster, free_port};
+use crate::process::{Node, cluster, free_port, start_all};
 use crate::proxy::Proxy;
 
 const V2_SECRET: &str = "the-secret-of-the-second-api";
@@ -86,9 +86,8 @@ impl Site {
             node.add_flags(&["--enable-v2", "--enable-pprof", "--enable-console", "--bcrypt-cost=4"]);
             node.flag("--election-timeout", "2000");
             node.flag("--quota-backend-bytes", &QUOTA_BYTES.to_string());
-            node.start();
         }
-        nodes.iter_mut().for_each(|node| node.wait_ready(1));
+        start_all(&mut nodes);
         let proxies = [
             Proxy::start(folder.path(), "gateway", "ready to proxy client requests", &nodes[..1], &[]),
             Proxy::grpc(folder.path(), &nodes[..1], &["--metrics-addr", &url(proxy_metrics)]),

@@ -29,7 +29,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Streaming};
 
 use crate::authority::Authority;
-use crate::process::{self, Node, cluster, free_port, http_get, metric_in, run};
+use crate::calls::{get, put};
+use crate::process::{self, Node, cluster, free_port, http_get, metric_in, run, started};
 
 /// A running proxy.
 pub(crate) struct Proxy {
@@ -79,21 +80,6 @@ impl Proxy {
     pub(crate) fn metric(&self, name: &str) -> u64 {
         metric_in(&http_get(self.port, "/proxy/metrics"), name)
     }
-}
-
-fn started(folder: &Path, size: usize) -> Vec<Node> {
-    let mut nodes = cluster(folder, size);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    nodes
-}
-
-fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
-}
-
-fn get(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.to_owned().into(), ..Default::default() }
 }
 
 fn serializable(key: &str) -> pb::RangeRequest {
@@ -157,9 +143,7 @@ fn watch(key: &str, start_revision: i64) -> pb::WatchCreateRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_gateway_finds_members_that_answer() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 1);
-    nodes[0].start();
-    nodes[0].wait_ready(1);
+    let mut nodes = started(&folder, 1, &[]);
     // The first one is not there.
     nodes.insert(0, process::joiner(folder.path(), 9));
     let gateway =
@@ -176,15 +160,14 @@ async fn the_gateway_finds_members_that_answer() {
     if let Ok(channel) = connected {
         KvClient::new(channel).range(get("k")).await.unwrap_err();
     }
-    nodes[1].start();
-    nodes[1].wait_ready(2);
+    nodes[1].start_and_wait();
     assert_eq!(value(KvClient::new(gateway.channel().await).range(get("k")).await.unwrap()), "2");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_gateway_skips_a_hung_server_that_it_cannot_probe() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     // Two gRPC proxies stand in for members that require a client certificate.
     let files = Authority::new(folder.path(), "ours").sign("both", |_| {});
     let flags = [("--cert-file", &files.cert), ("--key-file", &files.key), ("--trusted-ca-file", &files.trusted_ca)];
@@ -239,7 +222,7 @@ fn bad_flags_end_a_proxy_with_their_names_and_values() {
 #[tokio::test(flavor = "multi_thread")]
 async fn serializable_reads_come_from_the_cache_until_a_write() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[]);
     let (mut kv, mut direct) = (KvClient::new(proxy.channel().await), nodes[0].kv().await);
     kv.put(put("k", "1")).await.unwrap();
@@ -272,7 +255,7 @@ async fn serializable_reads_come_from_the_cache_until_a_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_is_a_whole_key_space_to_clients() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &["--namespace", "n/"]);
     let (mut kv, mut direct) = (KvClient::new(proxy.channel().await), nodes[0].kv().await);
     direct.put(put("outside", "0")).await.unwrap();
@@ -297,7 +280,7 @@ async fn a_namespace_is_a_whole_key_space_to_clients() {
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_of_the_same_keys_share_a_watch_and_each_gets_every_event_once() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[]);
     let mut kv = nodes[0].kv().await;
     // Revisions 2 to 11.
@@ -352,7 +335,7 @@ async fn watchers_of_the_same_keys_share_a_watch_and_each_gets_every_event_once(
 #[ignore = "slow: runs a cluster under load"]
 async fn clients_do_not_notice_that_a_member_is_killed() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(folder.path(), 3);
+    let mut nodes = started(folder.path(), 3, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[]);
     let mut kv = KvClient::new(proxy.channel().await);
     let mut watchers = Vec::new();
@@ -390,7 +373,7 @@ async fn clients_do_not_notice_that_a_member_is_killed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_is_still_starting_gets_no_calls() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = started(directory.path(), 1);
+    let mut nodes = started(directory.path(), 1, &[]);
     // This member listens, but keeps waiting for the other member of its own cluster.
     let other_directory = tempfile::tempdir().unwrap();
     let mut starting = cluster(other_directory.path(), 2).remove(0);
@@ -407,7 +390,7 @@ async fn a_member_that_is_still_starting_gets_no_calls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn proxies_name_themselves_or_those_that_are_registered_as_members() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let urls = async |proxy: &Proxy| {
         let list = ClusterClient::new(proxy.channel().await).member_list(pb::MemberListRequest::default()).await;
         let mut urls: Vec<String> =
@@ -430,7 +413,7 @@ async fn proxies_name_themselves_or_those_that_are_registered_as_members() {
 #[tokio::test(flavor = "multi_thread")]
 async fn users_get_what_members_grant_them() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[]);
     let channel = proxy.channel().await;
     let (mut auth, mut kv) = (AuthClient::new(channel.clone()), KvClient::new(channel.clone()));
@@ -476,7 +459,7 @@ async fn users_get_what_members_grant_them() {
 async fn clients_reach_a_proxy_by_tls_as_its_flags_say() {
     const SUITES: [&str; 2] = ["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"];
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let put = async |proxy: &Proxy, files: &Files, trust: Trust, suite: &str| {
         let (cipher_suites, _) = CipherSuites::parse(&[suite.to_owned()]).unwrap();
         let options = Options { cipher_suites, ..Options::versions(TlsVersion::Tls12, TlsVersion::Tls12) };

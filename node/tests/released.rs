@@ -12,15 +12,15 @@ use std::path::Path;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
-use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::quorate::quota::v1::ListQuotasRequest;
 use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+use crate::calls::put;
 use crate::compression::check_format;
 use crate::level::{active_level, wait_for_baseline};
-use crate::process::{Node, cluster, released, unpack};
+use crate::process::{Node, released, start_all, started_alone, unpack};
 use crate::v2;
 
 fn keys(from: &str, to: &str, revision: i64) -> pb::RangeRequest {
@@ -30,8 +30,7 @@ fn keys(from: &str, to: &str, revision: i64) -> pb::RangeRequest {
 /// Compares everything the member serves with what was written, and writes one more key.
 async fn check(node: &Node, hash: u32, lease: i64, members: usize) {
     let channel = node.channel().await;
-    let request = pb::HashKvRequest { revision: 764 };
-    let reply = MaintenanceClient::new(channel.clone()).hash_kv(request).await.unwrap().into_inner();
+    let reply = node.hash_kv(764).await;
     assert_eq!(
         (reply.hash, reply.compact_revision, reply.hash_revision),
         (hash, 25, 764),
@@ -64,8 +63,7 @@ async fn check(node: &Node, hash: u32, lease: i64, members: usize) {
     let mut cluster = pb::cluster_client::ClusterClient::new(channel);
     let list = cluster.member_list(pb::MemberListRequest::default()).await.unwrap().into_inner();
     assert_eq!(list.members.len(), members);
-    let put = pb::PutRequest { key: "new".into(), value: "v".into(), ..Default::default() };
-    assert!(kv.put(put).await.unwrap().into_inner().header.unwrap().revision > 764);
+    assert!(kv.put(put("new", "v")).await.unwrap().into_inner().header.unwrap().revision > 764);
 }
 
 /// A release's directory, its feature level, and the hash and the lease of `one-clean`, `one-killed` and `three`.
@@ -164,9 +162,8 @@ async fn data_directories_of_all_formats_open_whole() {
             let folder = tempfile::tempdir().unwrap();
             unpack(&format!("released/{release}/{archive}.tar.xz"), folder.path());
             let mut nodes = released(folder.path(), 1, 3810);
-            for starts in 1..=2 {
-                nodes[0].start();
-                nodes[0].wait_ready(starts);
+            for _ in 0..2 {
+                nodes[0].start_and_wait();
                 check(&nodes[0], hash, lease, 1).await;
                 wait_for_baseline(&nodes[0]).await;
                 check_format(&nodes[0]).await;
@@ -178,14 +175,12 @@ async fn data_directories_of_all_formats_open_whole() {
         unpack(&format!("released/{release}/three.tar.xz"), folder.path());
         let mut nodes = released(folder.path(), 3, 3810);
         // The cluster keeps its level until the last member runs.
-        nodes[..2].iter_mut().for_each(Node::start);
-        nodes[..2].iter_mut().for_each(|node| node.wait_ready(1));
+        start_all(&mut nodes[..2]);
         for node in &nodes[..2] {
             check(node, three.0, three.1, 3).await;
             assert_eq!(active_level(node).await, level, "{release}");
         }
-        nodes[2].start();
-        nodes[2].wait_ready(1);
+        nodes[2].start_and_wait();
         for node in &nodes {
             wait_for_baseline(node).await;
             check_format(node).await;
@@ -214,15 +209,11 @@ fn start_merged(release: &str, folder: &Path) -> Node {
 /// Starts the only member of a sample that was unpacked into `folder`.
 fn start_single(folder: &Path) -> Node {
     // A single member can run at any address.
-    let mut node = cluster(folder, 1).remove(0);
-    node.add_flags(&["--enable-v2", "--data-dir", folder.join("m1").to_str().unwrap()]);
-    node.start_and_wait();
-    node
+    started_alone(folder, &["--enable-v2", "--data-dir", folder.join("m1").to_str().unwrap()])
 }
 
 async fn newest_hash(node: &Node) -> (u32, i64) {
-    let mut maintenance = MaintenanceClient::new(node.channel().await);
-    let reply = maintenance.hash_kv(pb::HashKvRequest { revision: 0 }).await.unwrap().into_inner();
+    let reply = node.hash_kv(0).await;
     (reply.hash, reply.hash_revision)
 }
 

@@ -21,7 +21,8 @@ use quorate_storage::snapshot_file::DiskFile;
 use tonic::Code;
 
 use crate::auth::unary;
-use crate::process::{Node, cluster, http_get, wait_for};
+use crate::calls::watch_key;
+use crate::process::{Node, http_get, start_all, started, wait_for};
 
 /// The size and the encoded chunks of a backup.
 pub(crate) struct Saved {
@@ -73,8 +74,7 @@ async fn pause(node: &Node, id: u64) -> RestoreResponse {
 
 /// Opens a watch on a key that never changes.
 async fn watch(channel: tonic::transport::Channel) -> tonic::Streaming<pb::WatchResponse> {
-    let create = pb::WatchCreateRequest { key: "unchanged".into(), ..Default::default() };
-    let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let request = watch_key("unchanged");
     let mut watch = WatchClient::new(channel).watch(tokio_stream::iter([request])).await.unwrap().into_inner();
     assert!(watch.message().await.unwrap().unwrap().created);
     watch
@@ -94,19 +94,6 @@ pub(crate) async fn restore(node: &Node, saved: &Saved) -> i64 {
     commit(node, 1, saved).await
 }
 
-fn started(folder: &tempfile::TempDir, size: usize, flags: &[&str]) -> Vec<Node> {
-    let mut nodes = cluster(folder.path(), size);
-    nodes.iter_mut().for_each(|node| node.add_flags(flags));
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    nodes
-}
-
-async fn put(node: &Node, key: impl Into<String>) -> Result<(), tonic::Status> {
-    let request = pb::PutRequest { key: key.into().into(), value: "v".into(), ..Default::default() };
-    node.kv().await.put(request).await.map(drop)
-}
-
 async fn all(node: &Node) -> Result<Vec<quorate_api::mvccpb::KeyValue>, tonic::Status> {
     let request = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
     Ok(node.kv().await.range(request).await?.into_inner().kvs)
@@ -115,7 +102,7 @@ async fn all(node: &Node) -> Result<Vec<quorate_api::mvccpb::KeyValue>, tonic::S
 /// Returns a backup of a few keys, and those keys.
 async fn filled(node: &Node) -> (Saved, Vec<quorate_api::mvccpb::KeyValue>) {
     for n in 0..10 {
-        put(node, format!("k{}", n % 7)).await.unwrap();
+        node.write(&format!("k{}", n % 7)).await.unwrap();
     }
     (save(node).await, all(node).await.unwrap())
 }
@@ -125,11 +112,10 @@ async fn a_restore_survives_kills_and_reaches_a_member_that_was_down() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 3, &[]);
     let (saved, keys) = filled(&nodes[0]).await;
-    put(&nodes[0], "later").await.unwrap();
+    nodes[0].write("later").await.unwrap();
     stage(&nodes[1], 1, &saved).await;
     nodes.iter_mut().for_each(Node::kill);
-    nodes[..2].iter_mut().for_each(Node::start);
-    nodes[..2].iter_mut().for_each(|node| node.wait_ready(2));
+    start_all(&mut nodes[..2]);
     assert_eq!(all(&nodes[0]).await.unwrap().len(), keys.len() + 1);
 
     let revision = commit(&nodes[0], 1, &saved).await;
@@ -143,7 +129,7 @@ async fn a_restore_survives_kills_and_reaches_a_member_that_was_down() {
     for node in &nodes {
         assert_eq!(all(node).await.unwrap(), keys);
     }
-    put(&nodes[2], "after").await.unwrap();
+    nodes[2].write("after").await.unwrap();
     assert_eq!(commit(&nodes[2], 1, &saved).await, revision);
     assert_eq!(all(&nodes[0]).await.unwrap().len(), keys.len() + 1, "a repeated commit changes nothing");
 }
@@ -154,14 +140,12 @@ async fn a_snapshot_carries_a_stage_to_a_member_that_has_lost_its_disk() {
     let mut nodes = started(&folder, 3, &["--snapshot-count=1", "--snapshot-catchup-entries=1"]);
     let (saved, keys) = filled(&nodes[0]).await;
     stage(&nodes[0], 1, &saved).await;
-    nodes[2].kill();
-    fs::remove_dir_all(nodes[2].data_dir()).unwrap();
+    nodes[2].wipe();
     for node in &nodes[..2] {
         node.flush().await;
-        wait_for("a put succeeds", node, async || put(node, "later").await.is_ok()).await;
+        wait_for("a put succeeds", node, async || node.write("later").await.is_ok()).await;
     }
-    nodes[2].start();
-    nodes[2].wait_ready(2);
+    nodes[2].start_and_wait();
     nodes[2].wait_log("snapshot");
     commit(&nodes[2], 1, &saved).await;
     assert_eq!(all(&nodes[2]).await.unwrap(), keys);
@@ -189,10 +173,9 @@ async fn empty_members_await_a_restore_even_after_a_restart_without_the_flag() {
     let flags = nodes[0].flags().into_iter().filter(|flag| flag != "--await-restore").collect();
     nodes[0].kill();
     nodes[0].replace_flags(flags);
-    nodes[0].start();
-    nodes[0].wait_ready(2);
+    nodes[0].start_and_wait();
     for node in &nodes {
-        for refusal in [all(node).await.unwrap_err(), put(node, "k").await.unwrap_err()] {
+        for refusal in [all(node).await.unwrap_err(), node.write("k").await.unwrap_err()] {
             assert!(refusal.code() == Code::Unavailable && refusal.message().starts_with(AWAITED), "{refusal}");
         }
         assert!(http_get(node.client_port, "/readyz").contains(AWAITED));
@@ -203,8 +186,7 @@ async fn empty_members_await_a_restore_even_after_a_restart_without_the_flag() {
     assert!(unary(nodes[0].channel().await, "", add).await.unwrap_err().message().starts_with(AWAITED));
     restore(&nodes[0], &saved).await;
     nodes[1].kill();
-    nodes[1].start();
-    nodes[1].wait_ready(2);
+    nodes[1].start_and_wait();
     for node in &nodes {
         wait_for("it is ready", node, async || http_get(node.client_port, "/health").contains("true")).await;
         assert_eq!(all(node).await.unwrap(), keys);
@@ -240,7 +222,7 @@ async fn a_pause_ends_streams_refuses_calls_and_shows_in_probes_metrics_and_logs
     let end = watch.message().await.unwrap_err();
     assert_eq!((end.code(), end.message()), (Code::Unavailable, PAUSED));
     let node = &nodes[2];
-    for refusal in [all(node).await.unwrap_err(), put(node, "k").await.unwrap_err()] {
+    for refusal in [all(node).await.unwrap_err(), node.write("k").await.unwrap_err()] {
         assert_eq!((refusal.code(), refusal.message()), (Code::Unavailable, PAUSED));
     }
     assert!(http_get(node.client_port, "/readyz").contains(PAUSED));

@@ -7,25 +7,18 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::v3lockpb::LockRequest;
 use quorate_api::v3lockpb::lock_client::LockClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
 use crate::auth::{secured, token, unary, with};
-use crate::process::{Node, TIMEOUT, cluster};
+use crate::calls::{create_watch, get, put, watch_key};
+use crate::process::{self, Node, TIMEOUT};
 use crate::proxy::Proxy;
 
 fn started(directory: &tempfile::TempDir, flags: &[&str]) -> Vec<Node> {
-    let mut nodes = cluster(directory.path(), 1);
-    nodes[0].add_flags(&[&["--bcrypt-cost=4"], flags].concat());
-    nodes[0].start_and_wait();
-    nodes
-}
-
-fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
+    process::started(directory, 1, &[&["--bcrypt-cost=4"], flags].concat())
 }
 
 fn revoke(name: &str, role: &str) -> pb::AuthUserRevokeRoleRequest {
@@ -43,8 +36,7 @@ fn change_password(name: &str) -> pb::AuthUserChangePasswordRequest {
 
 /// Watches the key `b`.
 async fn watch(channel: Channel, token: &str) -> Streaming<pb::WatchResponse> {
-    let create = pb::WatchCreateRequest { key: "b".into(), ..Default::default() };
-    let requests = tokio_stream::once(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    let requests = tokio_stream::once(watch_key("b"));
     let mut replies = WatchClient::new(channel).watch(with(token, requests)).await.unwrap().into_inner();
     assert!(!replies.message().await.unwrap().unwrap().canceled);
     replies
@@ -87,7 +79,7 @@ async fn an_invalid_watch_of_a_forbidden_key_does_not_end_its_stream() {
     secured(&nodes).await;
     let creates = [("forbidden", -1), ("b", 0)].map(|(key, start_revision)| {
         let create = pb::WatchCreateRequest { key: key.into(), start_revision, ..Default::default() };
-        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+        create_watch(create)
     });
     let requests = with(&token(&nodes[0], "reader").await.unwrap(), tokio_stream::iter(creates));
     let mut replies = WatchClient::new(nodes[0].channel().await).watch(requests).await.unwrap().into_inner();
@@ -124,7 +116,7 @@ async fn a_waiting_lock_ends_without_the_permission_to_write() {
     let request = with(&token(&nodes[0], "reader").await.unwrap(), LockRequest { name: "b".into(), lease: 7 });
     let mut locks = LockClient::new(channel.clone());
     let waiting = tokio::spawn(async move { locks.lock(request).await });
-    let queued = pb::RangeRequest { key: "b/7".into(), ..Default::default() };
+    let queued = get("b/7");
     while unary(channel.clone(), &root, queued.clone()).await.unwrap().count == 0 {
         assert!(!waiting.is_finished());
     }

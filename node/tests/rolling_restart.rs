@@ -13,7 +13,6 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::grpc::health::v1::HealthCheckRequest;
 use quorate_api::grpc::health::v1::health_check_response::ServingStatus;
 use quorate_api::grpc::health::v1::health_client::HealthClient;
@@ -23,7 +22,8 @@ use tokio_stream::StreamExt as _;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-use crate::process::{Node, cluster, wait_for};
+use crate::calls::{create_watch, requiring_leader};
+use crate::process::{Node, cluster, start_all, wait_for};
 
 const WRITERS: usize = 6;
 /// The key that is written last. Watchers stop when they see it.
@@ -73,8 +73,7 @@ impl Client {
     {
         loop {
             let (channel, token) = self.connection().await;
-            let mut request = Request::new(message());
-            request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+            let mut request = requiring_leader(message());
             if let Some(token) = token {
                 request.metadata_mut().insert("token", token.parse().unwrap());
             }
@@ -135,7 +134,7 @@ async fn watch(mut client: Client) -> Vec<String> {
         let start_revision = 2 + i64::try_from(keys.len()).unwrap();
         let create =
             pb::WatchCreateRequest { key: "k/".into(), range_end: "k0".into(), start_revision, ..Default::default() };
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let create = create_watch(create);
         let requests = || tokio_stream::iter([create.clone()]).chain(tokio_stream::pending());
         let mut stream =
             client.call(requests, async |channel, request| WatchClient::new(channel).watch(request).await).await;
@@ -170,9 +169,8 @@ async fn restart_under_load(has_password: bool) {
     for node in &mut nodes {
         // A long election timeout keeps a busy machine from causing elections of its own.
         node.add_flags(&["--bcrypt-cost=4", "--election-timeout=2000"]);
-        node.start();
     }
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(&mut nodes);
     if has_password {
         enable_authentication(&nodes[0]).await;
     }
@@ -184,7 +182,7 @@ async fn restart_under_load(has_password: bool) {
     for number in 0..nodes.len() {
         watchers.spawn(watch(Client::new(&nodes, number, has_password)));
     }
-    for (round, member) in (0..rounds).flat_map(|round| (0..3).map(move |member| (round, member))) {
+    for member in (0..rounds).flat_map(|_| 0..3) {
         let enough = puts.load(Ordering::Relaxed) + 20;
         wait_for("the writers make no progress", &nodes[member], async || {
             assert!(writers.try_join_next().is_none() && watchers.try_join_next().is_none(), "a client has failed");
@@ -192,8 +190,7 @@ async fn restart_under_load(has_password: bool) {
         })
         .await;
         assert_eq!(nodes[member].terminate().0, Some(143));
-        nodes[member].start();
-        nodes[member].wait_ready(round + 2);
+        nodes[member].start_and_wait();
     }
     is_over.store(true, Ordering::Relaxed);
     let mut written: BTreeSet<String> = writers.join_all().await.into_iter().flatten().collect();

@@ -14,34 +14,15 @@ use quorate_api::v3lockpb::lock_client::LockClient;
 use quorate_api::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Status};
+use tonic::Code;
 
-use crate::process::{Node, cluster, http_get, joiner, run, wait_for};
-
-fn started(folder: &tempfile::TempDir) -> Node {
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.start();
-    node.wait_ready(1);
-    node
-}
-
-fn put(key: &'static str, value: &'static str) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
-}
-
-fn get(key: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.into(), ..Default::default() }
-}
-
-fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
-    let status = result.expect_err("the call must fail");
-    (status.code(), status.message().to_owned())
-}
+use crate::calls::{create_watch, get, op, put, refusal, requiring_leader};
+use crate::process::{Node, cluster, http_get, joiner, run, started_alone, wait_at_most, wait_for};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_written_read_and_deleted() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let mut kv = node.kv().await;
     let first = kv.put(put("a", "1")).await.unwrap().into_inner();
     assert_eq!(first.header.as_ref().unwrap().revision, 2, "the empty store has revision 1");
@@ -53,7 +34,6 @@ async fn keys_are_written_read_and_deleted() {
     let old = kv.range(pb::RangeRequest { revision: 2, serializable: true, ..get("a") }).await.unwrap().into_inner();
     assert_eq!((&old.kvs[0].value[..], old.header.unwrap().revision), (&b"1"[..], 3));
 
-    let op = |request| pb::RequestOp { request: Some(request) };
     let txn = pb::TxnRequest {
         compare: vec![pb::Compare {
             key: "a".into(),
@@ -95,7 +75,7 @@ async fn keys_are_written_read_and_deleted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_over_the_limits_are_refused_with_etcds_texts() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let mut kv = node.kv().await;
     let of = |bytes: usize| pb::PutRequest { value: vec![7; bytes].into(), ..put("big", "") };
     assert_eq!(
@@ -117,7 +97,7 @@ async fn requests_over_the_limits_are_refused_with_etcds_texts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_range_streams_in_chunks_of_one_revision() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let mut kv = node.kv().await;
     let ops = |from: usize| {
         (from..from + 100)
@@ -158,19 +138,16 @@ async fn watch(node: &Node) -> (mpsc::Sender<pb::WatchRequest>, tonic::Streaming
     (sender, responses)
 }
 
-fn create(create: pb::WatchCreateRequest) -> pb::WatchRequest {
-    pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_see_history_then_new_events_until_they_cancel() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let mut kv = node.kv().await;
     kv.put(put("a", "1")).await.unwrap();
     let (sender, mut responses) = watch(&node).await;
     let all = pb::WatchCreateRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
-    sender.send(create(pb::WatchCreateRequest { start_revision: 2, prev_kv: true, ..all.clone() })).await.unwrap();
+    let history = pb::WatchCreateRequest { start_revision: 2, prev_kv: true, ..all.clone() };
+    sender.send(create_watch(history)).await.unwrap();
     let created = responses.message().await.unwrap().unwrap();
     assert!(created.created && created.events.is_empty());
     let past = responses.message().await.unwrap().unwrap();
@@ -192,13 +169,13 @@ async fn watchers_see_history_then_new_events_until_they_cancel() {
     assert!(responses.message().await.unwrap().unwrap().canceled);
 
     kv.compact(pb::CompactionRequest { revision: 3, physical: false }).await.unwrap();
-    sender.send(create(pb::WatchCreateRequest { start_revision: 2, ..all })).await.unwrap();
+    sender.send(create_watch(pb::WatchCreateRequest { start_revision: 2, ..all })).await.unwrap();
     assert!(responses.message().await.unwrap().unwrap().created);
     let lost = responses.message().await.unwrap().unwrap();
     assert_eq!((lost.canceled, lost.compact_revision, lost.header.unwrap().revision), (true, 3, 0));
 
     sender
-        .send(create(pb::WatchCreateRequest { start_revision: -1, key: "x".into(), ..Default::default() }))
+        .send(create_watch(pb::WatchCreateRequest { start_revision: -1, key: "x".into(), ..Default::default() }))
         .await
         .unwrap();
     let refused = responses.message().await.unwrap().unwrap();
@@ -209,7 +186,7 @@ async fn watchers_see_history_then_new_events_until_they_cancel() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_are_granted_and_renewed_and_delete_their_keys_when_they_end() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let (mut kv, mut lease) = (node.kv().await, LeaseClient::new(node.channel().await));
     let granted = lease.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 0 }).await.unwrap().into_inner();
     assert!(granted.id > 0 && granted.ttl >= 1, "{granted:?}");
@@ -233,11 +210,8 @@ async fn leases_are_granted_and_renewed_and_delete_their_keys_when_they_end() {
         let renewed = renewals.message().await.unwrap().unwrap();
         assert_eq!((renewed.id, renewed.ttl), (id, ttl));
     }
-    let until = std::time::Instant::now() + Duration::from_secs(20);
-    while kv.range(get("short")).await.unwrap().into_inner().count > 0 {
-        assert!(std::time::Instant::now() < until, "the lease never expired");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let has_expired = async || kv.range(get("short")).await.unwrap().into_inner().count == 0;
+    wait_at_most(20, "the lease never expired", &node, has_expired).await;
     let leases = lease.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner().leases;
     assert_eq!(leases, [pb::LeaseStatus { id: 42 }]);
     lease.lease_revoke(pb::LeaseRevokeRequest { id: 42 }).await.unwrap();
@@ -255,7 +229,7 @@ async fn is_queued(node: &Node, key: &'static str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_and_elections_queue_up() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let mut lease = LeaseClient::new(node.channel().await);
     for id in [1, 2] {
         lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id }).await.unwrap();
@@ -305,7 +279,7 @@ async fn locks_and_elections_queue_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_and_elections_stay_held_when_their_holder_asks_again_and_fails() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let mut lease = LeaseClient::new(node.channel().await);
     for id in [1, 2] {
         lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id }).await.unwrap();
@@ -346,22 +320,18 @@ async fn locks_and_elections_stay_held_when_their_holder_asks_again_and_fails() 
     let waiting = tokio::time::timeout(Duration::from_millis(300), lock.lock(again(2))).await;
     assert!(waiting.is_err(), "the lock is held");
     let queue = pb::RangeRequest { key: "l/".into(), range_end: "l0".into(), ..Default::default() };
-    let until = std::time::Instant::now() + Duration::from_secs(20);
-    loop {
+    let is_alone = async || {
         let keys = kv.range(queue.clone()).await.unwrap().into_inner().kvs;
         assert_eq!(keys[0].key, held.key);
-        if keys.len() == 1 {
-            break;
-        }
-        assert!(std::time::Instant::now() < until, "{keys:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        keys.len() == 1
+    };
+    wait_at_most(20, "the waiter stays in the queue", &node, is_alone).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_metrics_and_health_report_the_members_condition() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let mut maintenance = MaintenanceClient::new(node.channel().await);
     let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
     let header = status.header.unwrap();
@@ -375,9 +345,7 @@ async fn status_metrics_and_health_report_the_members_condition() {
     assert!(
         !AuthClient::new(node.channel().await).auth_status(pb::AuthStatusRequest {}).await.unwrap().get_ref().enabled
     );
-    let mut led = Request::new(get("a"));
-    led.metadata_mut().insert("hasleader", "true".parse().unwrap());
-    node.kv().await.range(led).await.unwrap();
+    node.kv().await.range(requiring_leader(get("a"))).await.unwrap();
 
     let health = http_get(node.client_port, "/health");
     assert!(health.starts_with("HTTP/1.1 200 OK"), "{health}");
@@ -413,7 +381,7 @@ async fn reflection_describes_the_api() {
     use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let mut client = ServerReflectionClient::new(node.channel().await);
     let questions = [
         MessageRequest::ListServices(String::new()),
@@ -438,11 +406,10 @@ async fn reflection_describes_the_api() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_survives_kill_and_sigterm() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = started(&folder);
+    let mut node = started_alone(&folder, &[]);
     node.kv().await.put(put("a", "1")).await.unwrap();
     node.kill();
-    node.start();
-    node.wait_ready(2);
+    node.start_and_wait();
     let mut kv = node.kv().await;
     assert_eq!(&kv.range(get("a")).await.unwrap().into_inner().kvs[0].value[..], b"1");
     kv.put(put("b", "2")).await.unwrap();
@@ -450,8 +417,7 @@ async fn what_was_acknowledged_survives_kill_and_sigterm() {
     let (code, took) = node.terminate();
     assert_eq!(code, Some(143), "{}", node.log());
     assert!(took < Duration::from_millis(1500), "stopping took {took:?}");
-    node.start();
-    node.wait_ready(3);
+    node.start_and_wait();
     assert_eq!(node.kv().await.range(get("b")).await.unwrap().into_inner().header.unwrap().revision, 3);
 }
 
@@ -474,7 +440,7 @@ fn command_lines_fail_as_etcds_do() {
 #[test]
 fn a_port_in_use_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let (code, _, stderr) = run(&node.flags(), &[]);
     assert!(code == 1 && stderr.contains("bind: Address already in use"), "{stderr}");
 }
@@ -482,7 +448,7 @@ fn a_port_in_use_is_refused() {
 #[tokio::test]
 async fn a_second_server_waits_for_the_data_directory() {
     let folder = tempfile::tempdir().unwrap();
-    let mut first = started(&folder);
+    let mut first = started_alone(&folder, &[]);
     first.kv().await.put(put("a", "1")).await.unwrap();
     let mut second = joiner(folder.path(), 2);
     second.add_flags(&["--name", "m1", "--data-dir", first.data_dir().to_str().unwrap()]);
@@ -504,7 +470,7 @@ async fn a_second_server_waits_for_the_data_directory() {
 #[test]
 fn the_lock_is_one_that_other_hosts_see() {
     let folder = tempfile::tempdir().unwrap();
-    let node = started(&folder);
+    let node = started_alone(&folder, &[]);
     let mut other = cluster(&folder.path().join("other"), 1).remove(0);
     let member = other.data_dir().join("member");
     std::fs::create_dir_all(&member).unwrap();

@@ -19,13 +19,9 @@ use quorate_storage::restore::{Restore, RestoreError, restore};
 use quorate_storage::snapshot_file::DiskFile;
 use sha2::{Digest as _, Sha256};
 
+use crate::calls::{create_watch, get};
 use crate::etcd::{Etcd, etcdctl, tool};
-use crate::process::{Node, cluster};
-
-pub(crate) fn started(nodes: &mut [Node], starts: usize) {
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(starts));
-}
+use crate::process::{Node, READY, cluster, start_all, started, until_ok};
 
 async fn put(node: &Node, key: &str, value: &[u8], lease: i64) -> i64 {
     let (key, value) = (key.to_owned().into(), value.to_vec().into());
@@ -34,7 +30,7 @@ async fn put(node: &Node, key: &str, value: &[u8], lease: i64) -> i64 {
 }
 
 /// Nobody interrupts the restore.
-fn go_on(_: u64, _: u64) -> ControlFlow<()> {
+pub(crate) fn go_on(_: u64, _: u64) -> ControlFlow<()> {
     ControlFlow::Continue(())
 }
 
@@ -84,11 +80,8 @@ pub(crate) fn plan(node: &Node, file: &Path) -> Restore {
 }
 
 fn plan_with_token(node: &Node, file: &Path, token: &str) -> Restore {
-    let flags = node.flags();
-    let flag = |name: &str| flags[flags.iter().rposition(|flag| flag == name).unwrap() + 1].clone();
-    let initial_cluster =
-        InitialCluster::parse(&node.name, &flag("--initial-cluster"), token, &flag("--initial-advertise-peer-urls"));
-    let initial_cluster = initial_cluster.unwrap();
+    let [members, urls] = ["--initial-cluster", "--initial-advertise-peer-urls"].map(|name| node.flag_value(name));
+    let initial_cluster = InitialCluster::parse(&node.name, &members, token, &urls).unwrap();
     Restore {
         file: file.to_owned(),
         data_dir: node.data_dir(),
@@ -110,8 +103,7 @@ pub(crate) fn restored(nodes: &[Node], file: &Path) -> Imported {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_restored_from_a_members_snapshot() {
     let (before, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut nodes = cluster(before.path(), 1);
-    started(&mut nodes, 1);
+    let nodes = started(before.path(), 1, &[]);
     fill(&nodes[0]).await;
     let (expected, file) = (history(&nodes[0]).await, folder.path().join("backup.db"));
     save(&nodes[0], &file).await;
@@ -119,7 +111,7 @@ async fn a_cluster_is_restored_from_a_members_snapshot() {
     let mut nodes = cluster(folder.path(), 3);
     let done = restored(&nodes, &file);
     assert_eq!((done.revision.0, done.floor.0, done.keys, done.detached), (203, 150, 60, 0));
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     for node in &nodes {
         assert_eq!(history(node).await, expected);
         let mut lease = LeaseClient::new(node.channel().await);
@@ -134,44 +126,36 @@ async fn a_cluster_is_restored_from_a_members_snapshot() {
 
     // It is a cluster like any other: a member may crash, and may lose its disk.
     nodes[0].kill();
-    nodes[0].start();
-    nodes[0].wait_ready(2);
-    nodes[1].kill();
-    fs::remove_dir_all(nodes[1].data_dir()).unwrap();
-    nodes[1].start();
-    nodes[1].wait_ready(2);
+    nodes[0].start_and_wait();
+    nodes[1].wipe();
+    nodes[1].start_and_wait();
     assert_eq!(history(&nodes[1]).await, expected);
 
     // A single member that goes back to the backup stays out: what it holds is not the others' past.
-    nodes[2].kill();
-    fs::remove_dir_all(nodes[2].data_dir()).unwrap();
+    nodes[2].wipe();
     restore(&plan(&nodes[2], &file), &mut go_on, &mut |_| {}).unwrap();
     nodes[2].start();
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(nodes[2].log().matches("ready to serve client requests").count(), 1, "{}", nodes[2].log());
+    assert_eq!(nodes[2].log().matches(READY).count(), 1, "{}", nodes[2].log());
     assert_eq!(put(&nodes[1], "after", b"2", 0).await, 205);
-    nodes[2].kill();
-    fs::remove_dir_all(nodes[2].data_dir()).unwrap();
-    nodes[2].start();
-    nodes[2].wait_ready(2);
+    nodes[2].wipe();
+    nodes[2].start_and_wait();
     assert_eq!(put(&nodes[2], "after", b"3", 0).await, 206);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_begins_with_a_majority_and_the_last_member_joins() {
     let (before, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut nodes = cluster(before.path(), 1);
-    started(&mut nodes, 1);
+    let nodes = started(before.path(), 1, &[]);
     put(&nodes[0], "old", b"1", 0).await;
     let file = folder.path().join("backup.db");
     save(&nodes[0], &file).await;
 
     let mut nodes = cluster(folder.path(), 3);
     restored(&nodes, &file);
-    started(&mut nodes[..2], 1);
+    start_all(&mut nodes[..2]);
     let revision = put(&nodes[0], "new", b"2", 0).await;
-    nodes[2].start();
-    nodes[2].wait_ready(1);
+    nodes[2].start_and_wait();
     assert_eq!(put(&nodes[2], "new", b"3", 0).await, revision + 1);
     nodes[2].wait_counts(); // Another one can be missed then.
     nodes[0].kill();
@@ -181,8 +165,7 @@ async fn a_restored_cluster_begins_with_a_majority_and_the_last_member_joins() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_members_do_not_need_the_token_of_the_restore() {
     let (before, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut nodes = cluster(before.path(), 1);
-    started(&mut nodes, 1);
+    let nodes = started(before.path(), 1, &[]);
     let file = folder.path().join("backup.db");
     save(&nodes[0], &file).await;
 
@@ -192,8 +175,8 @@ async fn restored_members_do_not_need_the_token_of_the_restore() {
         restore(plan, &mut go_on, &mut |_| {}).unwrap();
     }
     let expected: Vec<u64> = plans[0].initial_cluster.members.iter().map(|member| member.id.0).collect();
-    for start in 1..=2 {
-        started(&mut nodes, start);
+    for _ in 0..2 {
+        start_all(&mut nodes);
         for node in &nodes {
             let mut client = pb::cluster_client::ClusterClient::new(node.channel().await);
             let list = client.member_list(pb::MemberListRequest::default()).await.unwrap().into_inner();
@@ -207,8 +190,7 @@ async fn restored_members_do_not_need_the_token_of_the_restore() {
 #[ignore = "slow: starts many processes"]
 async fn a_restored_member_recovers_from_members_that_joined_later() {
     let (before, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut nodes = cluster(before.path(), 1);
-    started(&mut nodes, 1);
+    let nodes = started(before.path(), 1, &[]);
     let file = folder.path().join("backup.db");
     save(&nodes[0], &file).await;
 
@@ -216,19 +198,15 @@ async fn a_restored_member_recovers_from_members_that_joined_later() {
     let entries: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();
     nodes[0].flag("--initial-cluster", &entries[0]);
     restored(&nodes[..1], &file);
-    started(&mut nodes[..1], 1);
+    start_all(&mut nodes[..1]);
     for size in 2..=3 {
         let mut client = pb::cluster_client::ClusterClient::new(nodes[0].channel().await);
         let add = pb::MemberAddRequest { peer_ur_ls: vec![nodes[size - 1].peer_url()], is_learner: false };
         // The leader refuses until its connections to the other members are old enough.
-        for attempt in 1.. {
-            let Err(error) = client.member_add(add.clone()).await else { break };
-            assert!(attempt < 600, "{error}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        until_ok(&nodes[0], async || client.member_add(add.clone()).await).await;
         nodes[size - 1].flag("--initial-cluster", &entries[..size].join(","));
         nodes[size - 1].flag("--initial-cluster-state", "existing");
-        started(&mut nodes[size - 1..size], 1);
+        start_all(&mut nodes[size - 1..size]);
         nodes[size - 1].wait_counts();
     }
     let revision = put(&nodes[0], "k", b"1", 0).await;
@@ -237,7 +215,7 @@ async fn a_restored_member_recovers_from_members_that_joined_later() {
     fs::remove_dir_all(nodes[0].data_dir().join("member/wal")).unwrap();
     nodes[0].flag("--initial-cluster", &entries.join(","));
     nodes[0].flag("--initial-cluster-state", "existing");
-    started(&mut nodes[..1], 2);
+    start_all(&mut nodes[..1]);
     assert_eq!(put(&nodes[0], "k", b"2", 0).await, revision + 1);
 }
 
@@ -245,8 +223,7 @@ async fn a_restored_member_recovers_from_members_that_joined_later() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_data_from_before_a_restore_stays_out() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 3);
-    started(&mut nodes, 1);
+    let mut nodes = started(folder.path(), 3, &[]);
     put(&nodes[0], "k", b"saved", 0).await;
     let file = folder.path().join("backup.db");
     save(&nodes[0], &file).await;
@@ -256,21 +233,19 @@ async fn a_member_with_data_from_before_a_restore_stays_out() {
     nodes.iter_mut().for_each(Node::kill);
     nodes[..2].iter().for_each(|node| fs::remove_dir_all(node.data_dir()).unwrap());
     restored(&nodes[..2], &file);
-    started(&mut nodes[..2], 2);
+    start_all(&mut nodes[..2]);
     let revision = put(&nodes[0], "new", b"1", 0).await;
 
     nodes[2].start();
     assert_eq!(nodes[2].wait_end(Duration::from_secs(60)), Some(1), "{}", nodes[2].log());
-    assert_eq!(nodes[2].log().matches("ready to serve client requests").count(), 1, "{}", nodes[2].log());
+    assert_eq!(nodes[2].log().matches(READY).count(), 1, "{}", nodes[2].log());
     let told = "may hold the only copy of later writes. To join the other members, move it aside";
     assert!(nodes[2].log().contains(told), "{}", nodes[2].log());
     assert_eq!(put(&nodes[1], "new", b"2", 0).await, revision + 1);
 
     fs::remove_dir_all(nodes[2].data_dir()).unwrap();
-    nodes[2].start();
-    nodes[2].wait_ready(2);
-    let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
-    assert_eq!(nodes[2].kv().await.range(range).await.unwrap().into_inner().kvs[0].value, "saved");
+    nodes[2].start_and_wait();
+    assert_eq!(nodes[2].kv().await.range(get("k")).await.unwrap().into_inner().kvs[0].value, "saved");
     assert_eq!(put(&nodes[2], "new", b"3", 0).await, revision + 2);
 }
 
@@ -279,21 +254,17 @@ async fn a_member_with_data_from_before_a_restore_stays_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_may_start_at_the_revision_that_a_restore_has_bumped() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 1);
-    started(&mut nodes, 1);
+    let mut nodes = started(folder.path(), 1, &[]);
     put(&nodes[0], "a", b"1", 0).await;
     let file = folder.path().join("backup.db");
     save(&nodes[0], &file).await;
-    nodes[0].kill();
-    fs::remove_dir_all(nodes[0].data_dir()).unwrap();
+    nodes[0].wipe();
     let done = restore(&Restore { bump: Some(1000), ..plan(&nodes[0], &file) }, &mut go_on, &mut |_| {}).unwrap();
     assert_eq!((done.revision.0, done.floor.0), (1002, 1002));
-    nodes[0].start();
-    nodes[0].wait_ready(2);
+    nodes[0].start_and_wait();
     let mut client = WatchClient::new(nodes[0].channel().await);
     let create = pb::WatchCreateRequest { key: "a".into(), start_revision: 1002, ..Default::default() };
-    let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
-    let asked = tokio_stream::StreamExt::chain(tokio_stream::once(create), tokio_stream::pending());
+    let asked = tokio_stream::StreamExt::chain(tokio_stream::once(create_watch(create)), tokio_stream::pending());
     let mut responses = client.watch(asked).await.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);
     assert_eq!(put(&nodes[0], "a", b"2", 0).await, 1003);
@@ -304,16 +275,14 @@ async fn a_watch_may_start_at_the_revision_that_a_restore_has_bumped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_cannot_be_trusted_leaves_nothing_behind() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 1);
-    started(&mut nodes, 1);
+    let mut nodes = started(folder.path(), 1, &[]);
     put(&nodes[0], "a", b"1", 0).await;
     let file = folder.path().join("backup.db");
     save(&nodes[0], &file).await;
     let whole = fs::read(&file).unwrap();
     let occupied = restore(&plan(&nodes[0], &file), &mut go_on, &mut |_| {}).unwrap_err();
     assert!(matches!(&occupied, RestoreError::Occupied(path) if *path == nodes[0].data_dir()), "{occupied}");
-    nodes[0].kill();
-    fs::remove_dir_all(nodes[0].data_dir()).unwrap();
+    nodes[0].wipe();
     let before = fs::read_dir(folder.path()).unwrap().count();
 
     let refused = |bytes: &[u8], skip_hash_check| {
@@ -417,7 +386,7 @@ async fn a_cluster_migrates_from_etcd_and_back() {
         fs::remove_dir_all(node.data_dir()).unwrap();
     }
     assert_eq!(restored(&nodes, &folder.path().join("theirs.etcd")), done);
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     for node in &nodes {
         assert_eq!(answers(node.client_port), expected);
     }

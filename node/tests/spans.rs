@@ -9,6 +9,7 @@ use quorate_api::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
+use crate::calls::put;
 use crate::process::{cluster, free_port, run, wait_for};
 
 /// Keeps what it gets.
@@ -48,10 +49,9 @@ async fn a_call_has_a_span_that_continues_its_clients_trace() {
     let address = format!("dns:///127.0.0.1:{port}");
     node.add_flags(&["--enable-distributed-tracing", "--distributed-tracing-address", &address]);
     node.add_flags(&["--distributed-tracing-service-name", "store", "--distributed-tracing-instance-id", "one"]);
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     let mut kv = node.kv().await;
-    kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    kv.put(put("k", "")).await.unwrap();
     let (trace, parent) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
     let mut get = Request::new(pb::RangeRequest { key: "k".into(), revision: 99, ..Default::default() });
     get.metadata_mut().insert("traceparent", format!("00-{trace}-{parent}-01").parse().unwrap());

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
-use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use crate::process::{Node, cluster, http_get, wait_for};
+use crate::calls::{op, put};
+use crate::process::{Node, cluster, http_get, start_all, wait_for};
 
 const LEASE: i64 = 7;
 const TTL: i64 = 600;
@@ -36,26 +36,19 @@ int fdatasync(int file) {
 
 /// Starts the members, and grants [`LEASE`]. Returns the leader's position and the term.
 async fn start(nodes: &mut [Node]) -> (usize, u64) {
-    for node in &mut *nodes {
-        node.flag("--election-timeout", &ELECTION_TIMEOUT.as_millis().to_string());
-        node.start();
-    }
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    nodes.iter_mut().for_each(|node| node.flag("--election-timeout", &ELECTION_TIMEOUT.as_millis().to_string()));
+    start_all(nodes);
     let grant = pb::LeaseGrantRequest { ttl: TTL, id: LEASE };
     LeaseClient::new(nodes[0].channel().await).lease_grant(grant).await.unwrap();
     let mut leader = None;
     for (at, node) in nodes.iter().enumerate() {
         node.catch_up().await;
-        let status = status(node).await;
+        let status = node.status().await;
         if status.header.is_some_and(|header| header.member_id == status.leader) {
             leader = Some((at, status.raft_term));
         }
     }
     leader.expect("a member leads")
-}
-
-async fn status(node: &Node) -> pb::StatusResponse {
-    MaintenanceClient::new(node.channel().await).status(pb::StatusRequest {}).await.unwrap().into_inner()
 }
 
 /// Checks that each member answers `/livez`, `/metrics` and a keep-alive, and is still in `term`.
@@ -67,7 +60,7 @@ async fn probe(nodes: &[Node], term: u64) {
         let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id: LEASE });
         let mut renewals = LeaseClient::new(node.channel().await).lease_keep_alive(requests).await.unwrap();
         assert_eq!(renewals.get_mut().message().await.unwrap().map(|renewal| renewal.ttl), Some(TTL));
-        assert_eq!(status(node).await.raft_term, term, "{}", node.log());
+        assert_eq!(node.status().await.raft_term, term, "{}", node.log());
     }
 }
 
@@ -77,10 +70,6 @@ fn compile_stalling_sync(library: &Path, stall: &Path, stalled: &Path) {
     let files = [format!("-DSTALL={stall:?}"), format!("-DSTALLED={stalled:?}")];
     let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([library, &source]).args(files).status();
     assert!(compiled.expect("the build needs a C compiler too").success());
-}
-
-fn put(key: String) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,7 +83,7 @@ async fn a_stalled_sync_delays_only_writes() {
 
     std::fs::write(&stall, "").unwrap();
     let mut kv = nodes[leader].kv().await;
-    let write = tokio::spawn(async move { kv.put(put("stalled".into())).await });
+    let write = tokio::spawn(async move { kv.put(put("stalled", "v")).await });
     wait_for("no sync is stalled", &nodes[leader], async || stalled.exists()).await;
     let began = Instant::now();
     while began.elapsed() < ELECTION_TIMEOUT_MAX {
@@ -106,7 +95,7 @@ async fn a_stalled_sync_delays_only_writes() {
     assert!(!write.is_finished() || write.await.unwrap().is_err(), "the stall ended before the probes were answered");
 
     std::fs::remove_file(&stall).unwrap();
-    nodes[leader].kv().await.put(put("resumed".into())).await.unwrap();
+    nodes[leader].kv().await.put(put("resumed", "v")).await.unwrap();
     probe(&nodes, term).await;
 }
 
@@ -122,14 +111,14 @@ async fn a_leader_with_a_hung_disk_hands_over_so_that_leases_work() {
     }
     let (leader, _) = start(&mut nodes).await;
     let (hung, healthy) = (&nodes[leader], &nodes[(leader + 1) % nodes.len()]);
-    let hung_id = status(hung).await.leader;
+    let hung_id = hung.status().await.leader;
 
     std::fs::write(file("stall", leader), "").unwrap();
     let mut leases = LeaseClient::new(healthy.channel().await);
     let long = leases.lease_grant(pb::LeaseGrantRequest { ttl: TTL, id: 0 }).await.unwrap().into_inner().id;
     let short = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 0 }).await.unwrap().into_inner().id;
     wait_for("no reason is logged", hung, async || hung.log().contains("syncs its log much more slowly")).await;
-    wait_for("the leader stays", hung, async || ![0, hung_id].contains(&status(healthy).await.leader)).await;
+    wait_for("the leader stays", hung, async || ![0, hung_id].contains(&healthy.status().await.leader)).await;
 
     let mut renewals =
         leases.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id: long })).await.unwrap();
@@ -155,7 +144,7 @@ async fn a_long_apply_delays_no_heartbeat_or_keep_alive() {
     nodes.iter_mut().for_each(|node| node.flag("--max-txn-ops", "100000"));
     let (leader, term) = start(&mut nodes).await;
     let (leader, mut kv) = (&nodes[leader], nodes[leader].kv().await);
-    let operation = |n| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put(format!("k{n}")))) };
+    let operation = |n| op(pb::request_op::Request::RequestPut(put(&format!("k{n}"), "v")));
     kv.txn(pb::TxnRequest { success: (0..KEYS).map(operation).collect(), ..Default::default() }).await.unwrap();
 
     // Each compare reads all values. Their number grows until the apply outlasts the probes on this machine.
@@ -168,13 +157,13 @@ async fn a_long_apply_delays_no_heartbeat_or_keep_alive() {
     };
     for compares in (6..16).map(|power| 1 << power) {
         let (compare, success) = (vec![compare.clone(); compares], vec![operation(0)]);
-        let (mut kv, applied) = (kv.clone(), status(leader).await.raft_applied_index);
+        let (mut kv, applied) = (kv.clone(), leader.status().await.raft_applied_index);
         let write = tokio::spawn(async move { kv.txn(pb::TxnRequest { compare, success, failure: vec![] }).await });
         let began = Instant::now();
         loop {
             let probed = began.elapsed();
             probe(&nodes, term).await;
-            if write.is_finished() || status(leader).await.raft_applied_index > applied {
+            if write.is_finished() || leader.status().await.raft_applied_index > applied {
                 break;
             }
             if probed >= PROBED_MIN {

@@ -16,19 +16,13 @@ use quorate_api::v3lockpb::LockRequest;
 use quorate_api::v3lockpb::lock_client::LockClient;
 use tonic::Code;
 
-use crate::process::{Node, cluster, http_get, wait_for};
+use crate::calls::put;
+use crate::process::{Node, cluster, http_get, started, started_alone, wait_for};
 
 /// The preface of HTTP/2 and an empty SETTINGS frame. A gRPC client sends these, and then waits for the server's SETTINGS.
 const HTTP2_OPENING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
-
-fn started(folder: &tempfile::TempDir, size: usize) -> Vec<Node> {
-    let mut nodes = cluster(folder.path(), size);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
-    nodes
-}
 
 fn connect(node: &Node, first_bytes: &[u8]) -> TcpStream {
     let mut socket = TcpStream::connect(("127.0.0.1", node.client_port)).unwrap();
@@ -61,8 +55,8 @@ fn response(mut socket: TcpStream) -> String {
 #[ignore = "slow: waits for timeouts"]
 async fn a_member_that_starts_without_a_quorum_serves_nothing_and_takes_no_grpc_client() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
-    nodes[0].kv().await.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    let mut nodes = started(&folder, 3, &[]);
+    nodes[0].kv().await.put(put("k", "")).await.unwrap();
     nodes.iter_mut().for_each(Node::kill);
     nodes[0].start();
     nodes[0].wait_listening().await;
@@ -102,13 +96,12 @@ async fn a_member_that_starts_without_a_quorum_serves_nothing_and_takes_no_grpc_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_name_and_client_url_are_listed_as_soon_as_the_member_is_ready() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3);
+    let mut nodes = started(&folder, 3, &[]);
     for start in 2..=5 {
         let (name, url) = (format!("name{start}"), format!("http://127.0.0.1:{start}"));
         nodes[0].terminate();
         nodes[0].add_flags(&["--name", &name, "--advertise-client-urls", &url]);
-        nodes[0].start();
-        nodes[0].wait_ready(start);
+        nodes[0].start_and_wait();
         let mut cluster = ClusterClient::new(nodes[0].channel().await);
         let members = cluster.member_list(pb::MemberListRequest::default()).await.unwrap().into_inner().members;
         assert!(members.iter().any(|it| it.name == name && it.client_ur_ls == [url.clone()]), "{members:?}");
@@ -118,7 +111,7 @@ async fn a_new_name_and_client_url_are_listed_as_soon_as_the_member_is_ready() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_member_sends_goaway_and_finishes_the_calls_in_flight() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = started(&folder, 1).remove(0);
+    let mut node = started_alone(&folder, &[]);
     let mut grpc_client = connect(&node, HTTP2_OPENING);
     assert_eq!(next_frame(&mut grpc_client), Some(SETTINGS));
     // This client never sends anything, and must not keep the member alive.
@@ -153,8 +146,7 @@ async fn a_stopping_member_sends_goaway_and_finishes_the_calls_in_flight() {
     let (code, mut node) = stopping.join().unwrap();
     assert_eq!(code, Some(143));
 
-    node.start();
-    node.wait_ready(2);
+    node.start_and_wait();
     assert_eq!(count(&node, "k").await, 1);
     assert_eq!(count(&node, "l/2").await, 0, "the failed call has left its key in the queue");
 }

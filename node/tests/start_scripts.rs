@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 
-use crate::process::{Node, cluster, run, wait_for};
+use crate::process::{Node, cluster, run, start_all, wait_for};
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -17,8 +17,7 @@ const OTHER_CLUSTER: &str = r#""error":"cluster ID mismatch""#;
 const FATAL: &str = r#""level":"fatal""#;
 
 fn start(nodes: &mut [Node]) {
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(nodes);
     nodes.iter().for_each(Node::wait_counts);
 }
 
@@ -87,8 +86,7 @@ async fn a_member_logs_that_its_peers_belong_to_another_cluster() {
     let alone = format!("{}={}", nodes[0].name, nodes[0].peer_url());
     nodes[0].flag("--initial-cluster", &alone);
     nodes[0].flag("--data-dir", folder.path().join("new").to_str().unwrap());
-    nodes[0].start();
-    nodes[0].wait_ready(2);
+    nodes[0].start_and_wait();
     let log = restart_until(&mut nodes[1], OTHER_CLUSTER).await;
     assert!(!log.contains(CONNECTED), "{log}");
     assert!(!nodes[0].log().contains(OTHER_CLUSTER), "the member of the new cluster must not be replaced");

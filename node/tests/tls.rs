@@ -19,7 +19,10 @@ use rcgen::{DistinguishedName, date_time_ymd};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::authority::{Authority, connector, flags};
-use crate::process::{Node, cluster_of, free_port, http_get, joiner_of, run, wait_for};
+use crate::calls::get;
+use crate::process::{
+    Node, cluster_of, free_port, http_get, joiner_of, run, start_all, until_ok, wait_at_most, wait_for,
+};
 
 fn endpoint(scheme: &str, port: u16) -> Endpoint {
     let endpoint = Endpoint::from_shared(format!("{scheme}://127.0.0.1:{port}")).unwrap();
@@ -36,21 +39,16 @@ async fn put(node: &Node, connector: Connector) -> Result<(), String> {
 
 /// Waits until the log says that a connection to `port` was rejected for `reason`.
 async fn rejected(node: &Node, port: u16, reason: &str) {
-    let until = Instant::now() + Duration::from_secs(10);
     let port = format!(":{port}\"");
     let is_it = |line: &str| ["rejected connection", reason, &port].iter().all(|part| line.contains(part));
-    while !node.log().lines().any(is_it) {
-        assert!(Instant::now() < until, "{reason}: {}", node.log());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_at_most(10, reason, node, async || node.log().lines().any(is_it)).await;
 }
 
 /// Starts three members that require certificates from clients and peers.
 fn start_with_mutual_tls(folder: &Path, server: &Files) -> Vec<Node> {
     let more = [flags("", server, true), flags("peer-", server, true)].concat();
     let mut nodes = cluster_of(folder, 3, "https", &more);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(&mut nodes);
     nodes
 }
 
@@ -65,8 +63,7 @@ async fn mutual_tls_rejects_clients_and_peers_without_a_valid_certificate() {
     let client = ours.sign("client", |_| {});
     put(&nodes[0], connector(&client)).await.unwrap();
     let channel = endpoint("https", nodes[1].client_port).connect_with_connector(connector(&client)).await.unwrap();
-    let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
-    assert_eq!(KvClient::new(channel).range(range).await.unwrap().get_ref().count, 1, "peers replicate over TLS");
+    assert_eq!(KvClient::new(channel).range(get("k")).await.unwrap().get_ref().count, 1, "peers replicate over TLS");
 
     let ca_only = Files { trusted_ca: server.trusted_ca.clone(), ..Files::default() };
     let stranger = Files { trusted_ca: server.trusted_ca.clone(), ..theirs.sign("stranger", |_| {}) };
@@ -200,13 +197,12 @@ async fn under_load_certificates_are_renewed_and_members_restarted_and_no_reques
     live.renew(&old.sign("first", |_| {}));
     let more = [flags("", &live.files(), true), flags("peer-", &live.files(), true)].concat();
     let mut nodes = cluster_of(folder.path(), 3, "https", &more);
-    nodes.iter_mut().for_each(Node::start);
-    nodes.iter_mut().for_each(|node| node.wait_ready(1));
+    start_all(&mut nodes);
 
     // One connection for everything, and a new one for each put.
     let following = connector(&live.files());
     let lasting = endpoint("https", nodes[0].client_port).connect_with_connector(following.clone()).await.unwrap();
-    let range = || pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let range = || get("k");
     let old_client = connector(&Files { trusted_ca: live.files().trusted_ca, ..old.sign("old-client", |_| {}) });
     let new_client = connector(&Files { trusted_ca: live.files().trusted_ca, ..new.sign("new-client", |_| {}) });
     put(&nodes[0], old_client.clone()).await.unwrap();
@@ -222,12 +218,9 @@ async fn under_load_certificates_are_renewed_and_members_restarted_and_no_reques
             _ => live.trust(&[&new]),
         }
         // Until all have read the files, a connection may fail, but not for good.
-        let until = Instant::now() + Duration::from_secs(60);
         for node in &nodes {
             for client in [&following, &new_client] {
-                while let Err(error) = put(node, client.clone()).await {
-                    assert!(Instant::now() < until, "{error}");
-                }
+                until_ok(node, async || put(node, client.clone()).await).await;
             }
         }
         KvClient::new(lasting.clone()).range(range()).await.unwrap();
@@ -240,8 +233,7 @@ async fn under_load_certificates_are_renewed_and_members_restarted_and_no_reques
     // A member that comes back needs the others to accept its new certificate.
     for node in &mut nodes {
         node.terminate();
-        node.start();
-        node.wait_ready(2);
+        node.start_and_wait();
         put(node, following.clone()).await.unwrap();
     }
     stop.store(true, Ordering::Relaxed);
@@ -265,8 +257,7 @@ async fn a_member_joins_by_mutual_tls() {
     let server = ours.sign("server", |_| {});
     let more = [flags("", &server, true), flags("peer-", &server, true)].concat();
     let mut first = cluster_of(folder.path(), 1, "https", &more).remove(0);
-    first.start();
-    first.wait_ready(1);
+    first.start_and_wait();
     let client = ours.sign("client", |_| {});
     put(&first, connector(&client)).await.unwrap();
 
@@ -278,13 +269,11 @@ async fn a_member_joins_by_mutual_tls() {
     for (flag, value) in &more {
         second.add_flags(&[format!("{flag}={}", if value.is_empty() { "true" } else { value }).as_str()]);
     }
-    second.start();
-    second.wait_ready(1);
+    second.start_and_wait();
     // Now it takes both to write.
     put(&second, connector(&client)).await.unwrap();
     let channel = endpoint("https", second.client_port).connect_with_connector(connector(&client)).await.unwrap();
-    let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
-    let found = KvClient::new(channel).range(range).await.unwrap().into_inner();
+    let found = KvClient::new(channel).range(get("k")).await.unwrap().into_inner();
     assert_eq!((found.count, found.kvs[0].version), (1, 2));
 }
 
@@ -296,8 +285,7 @@ async fn a_certificate_of_version_1_is_accepted() {
     let server = Files { trusted_ca: Some(data.join("version1-ca.pem")), ..ours.sign("server", |_| {}) };
     let mut node = cluster_of(folder.path(), 1, "http", &flags("", &server, true)).remove(0);
     node.flag("--listen-client-urls", &format!("https://127.0.0.1:{}", node.client_port));
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     let (cert, key) = (Some(data.join("version1.pem")), Some(data.join("version1.key")));
     let client = Files { cert, key, trusted_ca: Some(ours.folder.join("ca.pem")) };
     for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
@@ -316,8 +304,7 @@ async fn one_port_serves_http_and_https() {
     let other = free_port();
     let both = format!("http://127.0.0.1:{0},https://127.0.0.1:{0},https://127.0.0.1:{other}", node.client_port);
     node.add_flags(&["--listen-client-urls", &both]);
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     let ca_only = Files { trusted_ca: server.trusted_ca.clone(), ..Files::default() };
     put(&node, connector(&ca_only)).await.unwrap();
     let put = pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
@@ -337,8 +324,7 @@ async fn a_certificate_names_a_user() {
     let more = flags("", &server, true);
     let mut node = cluster_of(folder.path(), 1, "http", &more).remove(0);
     node.flag("--listen-client-urls", &format!("https://127.0.0.1:{}", node.client_port));
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     let root = ours.sign("root", |_| {});
     let channel = endpoint("https", node.client_port).connect_with_connector(connector(&root)).await.unwrap();
     let mut auth = AuthClient::new(channel);
@@ -372,8 +358,7 @@ async fn grpc_http_and_metrics_can_have_separate_ports() {
     let (http, metrics) = (free_port(), free_port());
     node.flag("--listen-client-http-urls", &format!("http://127.0.0.1:{http}"));
     node.flag("--listen-metrics-urls", &format!("http://127.0.0.1:{metrics}"));
-    node.start();
-    node.wait_ready(1);
+    node.start_and_wait();
     let status = |port, path| http_get(port, path)[9..12].to_owned();
     let of = |path| [node.client_port, http, metrics].map(|port| status(port, path));
     assert_eq!(of("/health"), ["404", "200", "200"]);

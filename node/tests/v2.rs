@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use crate::auth::{secured, unary};
 use crate::etcd::tool;
-use crate::process::{Node, TIMEOUT, cluster, wait_for};
-use crate::snapshot::{restored, save, started};
+use crate::process::{Node, TIMEOUT, cluster, start_all, wait_for};
+use crate::snapshot::{restored, save};
 
 /// Sends a request such as `PUT /v2/keys/a`. HTTP/1.0 makes the response's body end with the connection.
 fn send(node: &Node, request: &str, form: &str) -> BufReader<TcpStream> {
@@ -38,12 +38,12 @@ pub(crate) fn with_v2(mut nodes: Vec<Node>, flags: &[&str]) -> Vec<Node> {
 async fn keys_events_and_timers_survive_a_crash_of_all_members() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 3), &[]);
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     let kept = keys(&nodes[0], "PUT /d/kept", "value=1");
     assert_eq!(kept["node"]["modifiedIndex"], 4);
     keys(&nodes[1], "PUT /d/brief", "value=2&ttl=3");
     nodes.iter_mut().for_each(Node::kill);
-    started(&mut nodes, 2);
+    start_all(&mut nodes);
 
     let events = send(&nodes[2], "GET /v2/keys/d?wait=true&recursive=true&stream=true&waitIndex=4", "").lines();
     let mut events = events.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
@@ -58,7 +58,7 @@ async fn keys_events_and_timers_survive_a_crash_of_all_members() {
 async fn check_backup(restore: impl FnOnce(&[Node], &Path)) {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [mut original, mut nodes] = folders.each_ref().map(|it| with_v2(cluster(it.path(), 1), &[]));
-    started(&mut original, 1);
+    start_all(&mut original);
     for number in 0..5 {
         keys(&original[0], &format!("PUT /d/{number}"), &format!("value={}", "x".repeat(50_000)));
     }
@@ -67,7 +67,7 @@ async fn check_backup(restore: impl FnOnce(&[Node], &Path)) {
     assert_eq!(listing["node"]["nodes"][0]["nodes"].as_array().unwrap().len(), 5);
     save(&original[0], &file).await;
     restore(&nodes, &file);
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     assert_eq!(keys(&nodes[0], "GET /?recursive=true", ""), listing);
     assert!((4900..=5000).contains(&keys(&nodes[0], "GET /_hidden", "")["node"]["ttl"].as_u64().unwrap()));
     assert_eq!(keys(&nodes[0], "PUT /next", "")["node"]["createdIndex"], 10);
@@ -95,7 +95,7 @@ async fn etcdutl_restores_the_v2_data_of_a_backup() {
 async fn the_limits_and_the_quota_refuse_writes() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 1), &["--quota-backend-bytes=19000", "--max-request-bytes=10000"]);
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     let (node, value) = (&nodes[0], |bytes| format!("value={}", "x".repeat(bytes)));
     let error = |request: &str, form: &str| keys(node, request, form)["errorCode"].as_u64();
     assert_eq!(error("PUT /a", &value(10_001)), Some(210));
@@ -121,7 +121,7 @@ async fn the_limits_and_the_quota_refuse_writes() {
 async fn a_watch_whose_client_has_gone_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 1), &[]);
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     let watchers =
         || serde_json::from_reader::<_, Value>(send(&nodes[0], "GET /v2/stats/store", "")).unwrap()["watchers"].clone();
     let watch = send(&nodes[0], "GET /v2/keys/a?wait=true", "");
@@ -134,7 +134,7 @@ async fn a_watch_whose_client_has_gone_is_dropped() {
 async fn a_stream_ends_when_its_client_loses_the_permission() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(directory.path(), 1), &["--bcrypt-cost=4"]);
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     let mut stream = send(&nodes[0], "GET /v2/keys/a?wait=true&stream=true", "");
     let guest = r#"{"role":"guest","permissions":{"kv":{"write":["/*"]}}}"#;
     send(&nodes[0], "PUT /v2/auth/roles/guest", guest);
@@ -150,7 +150,7 @@ async fn a_stream_ends_when_its_client_loses_the_permission() {
 async fn a_stop_does_not_complete_a_watch() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 1), &[]);
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     let watches = ["wait=true", "wait=true&stream=true"].map(|query| {
         let mut stream = TcpStream::connect(("127.0.0.1", nodes[0].client_port)).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -171,7 +171,7 @@ async fn a_stop_does_not_complete_a_watch() {
 async fn a_stream_that_falls_behind_ends_with_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 1), &[]);
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     let stream = send(&nodes[0], "GET /v2/keys/a?wait=true&stream=true", "");
     // These values fill the socket's buffers and then the history, which holds 64 MiB.
     let value = format!("value={}", "x".repeat(1 << 20));
@@ -188,11 +188,11 @@ async fn v3_authentication_shuts_out_guests_and_the_log_says_so() {
     const WARNING: &str = "the v2 API serves only";
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = with_v2(cluster(folder.path(), 1), &["--bcrypt-cost=4"]);
-    started(&mut nodes, 1);
+    start_all(&mut nodes);
     secured(&nodes).await;
     assert!(!nodes[0].log().contains(WARNING));
     nodes[0].terminate();
-    started(&mut nodes, 2);
+    start_all(&mut nodes);
     nodes[0].wait_log(WARNING);
     assert_eq!(keys(&nodes[0], "PUT /a", "value=1")["errorCode"], 110);
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use tonic::Streaming;
 
-use crate::process::{Node, cluster};
+use crate::calls::create_watch;
+use crate::process::{Node, started_alone};
 
 async fn watch(node: &Node, start_revision: i64) -> Streaming<pb::WatchResponse> {
     let create = pb::WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
-    let requests = tokio_stream::once(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    let requests = tokio_stream::once(create_watch(create));
     let mut responses = WatchClient::new(node.channel().await).watch(requests).await.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);
     responses
@@ -26,8 +26,7 @@ async fn next(responses: &mut Streaming<pb::WatchResponse>) -> (i64, Vec<i64>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_synced_watcher_gets_single_revisions_and_a_late_one_gets_batches() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = cluster(folder.path(), 1).remove(0);
-    node.start_and_wait();
+    let node = started_alone(folder.path(), &[]);
     let (mut synced, kv) = (watch(&node, 0).await, node.kv().await);
     let mut writers = tokio::task::JoinSet::new();
     for mut kv in vec![kv; 50] {

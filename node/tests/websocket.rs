@@ -18,7 +18,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 
 use crate::listening::{Listening, quorate, test_both_servers};
-use crate::process::http_get;
+use crate::process::{eventually, http_get};
 
 /// The key of RFC 6455's example.
 const KEY: &str = "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
@@ -187,11 +187,8 @@ async fn origins_and_sizes_are_limited_and_a_closed_socket_ends_its_call() {
     sockets[1].0.close(None).await.unwrap();
     assert!(sockets[1].next().await.is_close());
     sockets.truncate(2);
-    let until = tokio::time::Instant::now() + TIMEOUT;
-    while !http_get(server.port, "/metrics").contains("\netcd_debugging_mvcc_watch_stream_total 0\n") {
-        assert!(tokio::time::Instant::now() < until, "a watch outlives its connection");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let metrics = || http_get(server.port, "/metrics");
+    eventually("the watch ends", || metrics().contains("\netcd_debugging_mvcc_watch_stream_total 0\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

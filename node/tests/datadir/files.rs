@@ -9,11 +9,10 @@ use std::path::Path;
 use quorate_etcd::initial_cluster::InitialCluster;
 use quorate_storage::restore::{Restore, RestoreError, restore};
 
-use super::flag;
 use crate::process::Node;
 
 /// Copies `from` over `to` like `cp -aT`, and keeps files sparse, because most of a log is reserved space.
-pub(super) fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     if let Ok(target) = fs::read_link(from) {
         return symlink(target, to).unwrap();
     }
@@ -44,7 +43,7 @@ pub(super) fn remove(path: &Path) {
 
 /// Restores `backup` for `node` into the new directory `data_dir`, as `quoratectl snapshot restore` does.
 pub(super) fn restore_for(node: &Node, backup: &Path, data_dir: &Path) -> Result<(), RestoreError> {
-    let members = flag(node, "--initial-cluster");
+    let members = node.flag_value("--initial-cluster");
     let initial_cluster = InitialCluster::parse(&node.name, &members, "etcd-cluster", &node.peer_url()).unwrap();
     let (file, data_dir) = (backup.to_owned(), data_dir.to_owned());
     let skip_log = backup.ends_with("member/kv");

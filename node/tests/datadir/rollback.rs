@@ -6,8 +6,8 @@ use quorate_launcher::programs;
 
 use super::files::{copy, remove, restore_for};
 use super::runbooks::stopped;
-use super::{Outcome, keys, put, refuses, start, start_all};
-use crate::process::cluster;
+use super::{Outcome, keys, put, refuses, start};
+use crate::process::{cluster, start_all};
 
 /// The events between the two copies.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -7,9 +7,9 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::files::{copy, remove, restore_for};
-use super::{Outcome, flag, keys, put, refuses, start, start_all};
+use super::{Outcome, keys, put, refuses, start};
 use crate::etcd::tool;
-use crate::process::{Node, cluster, unpack, wait_for};
+use crate::process::{Node, cluster, start_all, started, unpack, wait_for};
 
 /// The only member of a cluster, which has stored the key `first` and is stopped.
 pub(super) async fn stopped(folder: &Path, flags: &[&str]) -> Node {
@@ -81,8 +81,7 @@ async fn the_state_of_a_member_without_a_log_can_be_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_majority_without_logs_waits_for_its_disks() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 3);
-    start_all(&mut nodes);
+    let mut nodes = started(folder.path(), 3, &[]);
     put(&nodes[0], "first").await;
     let paths = |node: &Node| (node.data_dir().join("member/wal"), node.data_dir().with_extension("unmounted"));
     for node in &mut nodes[..2] {
@@ -151,7 +150,7 @@ async fn member_is_swapped_for_a_restored_backup_again_and_again() {
             let (backup, restored) = (path("etcd/m1/member/snap/db"), path(&format!("restored{round}")));
             let mut words = vec!["snapshot", "restore", "--skip-hash-check", backup.to_str().unwrap()];
             let flags =
-                ["--name", "--initial-cluster", "--initial-advertise-peer-urls"].map(|it| (it, flag(&node, it)));
+                ["--name", "--initial-cluster", "--initial-advertise-peer-urls"].map(|it| (it, node.flag_value(it)));
             words.extend(flags.iter().flat_map(|(name, value)| [*name, value]));
             words.extend(["--data-dir", restored.to_str().unwrap()]);
             assert!(tool("etcdutl", &words).0);

@@ -9,9 +9,9 @@ use quorate_storage::offline::{Reading, Stopped};
 
 use super::files::{copy, remove, restore_for};
 use super::runbooks::stopped;
-use super::{Outcome, keys, put, refuses, start, start_all};
+use super::{Outcome, keys, put, refuses, start};
 use crate::etcd::etcdctl;
-use crate::process::{Node, add, cluster, wait_for};
+use crate::process::{Node, add, cluster, start_all, started, wait_for};
 
 const SALVAGE: Reading<'static> = Reading { wal_dir: None, salvages: true };
 
@@ -49,8 +49,7 @@ async fn a_restore_at_another_level_than_the_data_directory_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_log_is_set_aside_only_once_a_quorum_answers() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(folder.path(), 3);
-    start_all(&mut nodes);
+    let mut nodes = started(folder.path(), 3, &[]);
     for key in ["first", "second", "third"] {
         put(&nodes[0], key).await;
     }

@@ -9,8 +9,8 @@ use std::sync::Mutex;
 use std::{fs, panic, thread};
 
 use super::files::{copy, remove, restore_for};
-use super::{Outcome, keys, put, start, start_all};
-use crate::process::{Node, cluster, try_http_get, unpack, wait_for};
+use super::{Outcome, keys, put, start};
+use crate::process::{Node, cluster, start_all, try_http_get, unpack, wait_for};
 
 const DEFAULT_ROWS: [&str; 8] = [
     "Log-Missing-3-inside-compacted",

@@ -6,7 +6,8 @@ use std::net::TcpStream;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::chaos::{end_command, post, start, start_with};
-use super::parent::{Dev, VALUE, eventually, is_alive, put, read, send, status_field};
+use super::parent::{Dev, VALUE, is_alive, put, read, send, status_field};
+use crate::process::eventually;
 
 /// Sends a put of the value `late` to `key1`, without waiting for the reply.
 fn begin_put(port: u16) -> TcpStream {

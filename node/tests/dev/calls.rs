@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
-use quorate_api::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use quorate_api::etcdserverpb::{PutRequest, RangeRequest, WatchResponse};
 use rustix::process::Signal;
 use tonic::{Code, Request, Streaming};
 
 use super::chaos::{end_command, post, start};
 use super::parent::{VALUE, put, put_body, request, send};
+use crate::calls::{requiring_leader, watch_key};
 
 #[test]
 fn a_held_read_waits_for_a_write_to_its_own_keys() {
@@ -138,10 +138,7 @@ async fn only_the_go_clients_own_retries_of_a_read_with_a_short_deadline_fail_to
 
 /// Returns an established watch of "aaa" that requires a leader.
 async fn watch(port: u16) -> Streaming<WatchResponse> {
-    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "aaa".into(), ..Default::default() });
-    let mut request =
-        Request::new(stream::iter([WatchRequest { request_union: Some(create) }]).chain(stream::pending()));
-    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    let request = requiring_leader(stream::iter([watch_key("aaa")]).chain(stream::pending()));
     let mut client = WatchClient::connect(format!("http://127.0.0.1:{port}")).await.unwrap();
     let mut responses = client.watch(request).await.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);

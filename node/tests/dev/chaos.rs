@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::parent::{Dev, VALUE, eventually, put, put_body, read, request, send};
+use super::parent::{Dev, VALUE, put, put_body, read, request, send};
+use crate::process::eventually;
 
 /// Starts a cluster with one kind of fault. The command only sleeps, and the test acts as its client.
 pub(super) fn start(fault: &str, members: &str) -> (Dev, u16) {

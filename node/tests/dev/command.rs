@@ -6,8 +6,8 @@ use std::os::unix::process::ExitStatusExt as _;
 use quorate_launcher::programs;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use super::parent::{Dev, eventually, is_alive};
-use crate::process;
+use super::parent::{Dev, is_alive};
+use crate::process::{self, eventually};
 
 /// Starts a grandchild in a session of its own, and prints its ID.
 const DAEMON: &str = "(setsid sleep 300 & echo daemon $!)";

@@ -2,7 +2,8 @@
 
 use std::io::Read as _;
 
-use super::parent::{Dev, VALUE, eventually, put, put_body, read, request, send};
+use super::parent::{Dev, VALUE, put, put_body, read, request, send};
+use crate::process::eventually;
 
 /// Starts a cluster with the relay, but without random faults.
 fn start(members: &str) -> Dev {

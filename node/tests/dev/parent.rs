@@ -6,16 +6,13 @@ use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 
 use quorate_launcher::programs;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::process::{self, TIMEOUT, eventually};
 
 /// The value that [`put`] stores, in base64.
 pub(super) const VALUE: &str = "dmFsdWU=";
@@ -181,15 +178,6 @@ pub(super) fn status_field(pid: u32, name: &str) -> Option<String> {
 pub(super) fn is_alive(pid: u32) -> bool {
     status_field(pid, "State:").is_some_and(|state| !state.starts_with(['Z', 'X']))
         || status_field(pid, "Threads:").is_some_and(|threads| threads.parse().is_ok_and(|count: u32| count > 1))
-}
-
-/// Waits until `holds` returns true. After a minute, panics with `what`.
-pub(super) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// Sends an HTTP/1.0 request, whose response is not chunked. `headers` are complete lines, and may include `Host`.

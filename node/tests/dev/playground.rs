@@ -4,7 +4,8 @@ use std::io::{BufRead as _, BufReader};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::parent::{Dev, VALUE, eventually, put, put_body, read, request, send};
+use super::parent::{Dev, VALUE, put, put_body, read, request, send};
+use crate::process::eventually;
 
 /// Returns the index of the member that an action's report names.
 fn named_in(report: &str) -> usize {

@@ -4,7 +4,8 @@ use std::os::unix::process::ExitStatusExt as _;
 
 use rustix::process::{Signal, kill_process, kill_process_group};
 
-use super::parent::{Dev, eventually, is_alive, put, status_field};
+use super::parent::{Dev, is_alive, put, status_field};
+use crate::process::eventually;
 
 fn is_stopped(pid: u32) -> bool {
     status_field(pid, "State:").is_some_and(|state| state.starts_with('T'))

@@ -9,10 +9,11 @@ use quorate_api::{authpb, etcdserverpb as pb};
 use quorate_member::service::Method;
 
 use super::cluster::{
-    Cluster, Program, SHORT_TIMEOUTS, Watch, add_user, authenticate, call, get, grant_role, keep_alive, local_keys,
-    log_in, put, retry, wait_equal, write,
+    Cluster, Program, SHORT_TIMEOUTS, Watch, add_user, authenticate, call, grant_role, keep_alive, local_keys, log_in,
+    retry, wait_equal, write,
 };
-use crate::offline_migration::{Client, op};
+use crate::calls::{get, op, put};
+use crate::offline_migration::Client;
 use crate::process::{Node, wait_for};
 
 /// A canary, and an etcd in another cluster that receives the same calls.

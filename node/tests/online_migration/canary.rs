@@ -8,10 +8,11 @@ use serde_json::json;
 use tonic::Code;
 
 use super::cluster::{
-    Cluster, Program, SHORT_TIMEOUTS, add_user, call, get, get_json, hash, local_keys, members, metric, migration, put,
-    retry, status, wait_equal, wait_migration, write,
+    Cluster, Program, SHORT_TIMEOUTS, add_user, call, get_json, hash, local_keys, members, metric, migration, retry,
+    status, wait_equal, wait_migration, write,
 };
-use crate::offline_migration::{Client, op};
+use crate::calls::{get, op, put};
+use crate::offline_migration::Client;
 use crate::process::{Node, TIMEOUT, http_get, wait_for};
 
 /// Writes history, a compaction, a lease and a user. Returns the last revision.

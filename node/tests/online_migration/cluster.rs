@@ -7,7 +7,6 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::auth_client::AuthClient;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
-use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_api::mvccpb::Event;
 use quorate_etcd::peer::Version;
 use quorate_launcher::programs;
@@ -19,8 +18,9 @@ use tonic::{Status, Streaming};
 
 use crate::auth::{unary, with};
 use crate::authority::{self, Authority};
+use crate::calls::{create_watch, get, put};
 use crate::etcd::{etcdctl, tool};
-use crate::process::{Node, TIMEOUT, form_cluster, http_get, joiner, metric_in, try_http_get, wait_for};
+use crate::process::{Node, TIMEOUT, form_cluster, http_get, joiner, metric_in, try_http_get, until_ok, wait_for};
 
 /// The timing for a cluster with one voter, which cannot lose its leader however busy the machine is.
 pub(super) const SHORT_TIMEOUTS: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
@@ -158,22 +158,8 @@ pub(super) async fn call<M: Method>(node: &Node, token: &str, message: M) -> Res
 
 /// Repeats a call until it succeeds, because a busy machine can cause an election at any time.
 pub(super) async fn retry<M: Method + Clone>(node: &Node, token: &str, message: M) -> M::Reply {
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        match call(node, token, message.clone()).await {
-            Ok(reply) => return reply,
-            Err(status) => assert!(Instant::now() < until, "{} on {}: {status}\n{}", M::PATH, node.name, node.log()),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-pub(super) fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
-}
-
-pub(super) fn get(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.to_owned().into(), ..Default::default() }
+    let describe = |status| format!("{} on {}: {status}", M::PATH, node.name);
+    until_ok(node, async || call(node, token, message.clone()).await.map_err(describe)).await
 }
 
 /// Returns a serializable range of all keys, which even a learner serves.
@@ -234,13 +220,7 @@ pub(super) async fn authenticate(node: &Node, name: &str, password: &str) -> Res
 
 /// Returns a new token for a user that [`add_user`] has created.
 pub(super) async fn log_in(node: &Node, name: &str) -> String {
-    let mut token = None;
-    wait_for("the login fails", node, async || {
-        token = authenticate(node, name, "secret").await.ok();
-        token.is_some()
-    })
-    .await;
-    token.unwrap()
+    until_ok(node, async || authenticate(node, name, "secret").await).await
 }
 
 /// One watch stream on all keys. It is never reopened.
@@ -251,8 +231,7 @@ impl Watch {
     pub(super) async fn open(node: &Node, token: &str) -> Self {
         let pb::RangeRequest { key, range_end, .. } = local_keys();
         let create = pb::WatchCreateRequest { key, range_end, start_revision: 2, prev_kv: true, ..Default::default() };
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let requests = with(token, tokio_stream::iter([create]).chain(tokio_stream::pending()));
+        let requests = with(token, tokio_stream::iter([create_watch(create)]).chain(tokio_stream::pending()));
         let mut stream = WatchClient::new(node.channel().await).watch(requests).await.unwrap().into_inner();
         let created = stream.message().await.unwrap().unwrap();
         assert!(created.created && !created.canceled, "{created:?}");
@@ -284,13 +263,7 @@ pub(super) fn migration(node: &Node) -> Value {
 
 /// Waits until the page `/migration` satisfies `holds`, and returns it.
 pub(super) async fn wait_migration(what: &str, node: &Node, holds: impl Fn(&Value) -> bool) -> Value {
-    let mut page = Value::Null;
-    wait_for(what, node, async || {
-        page = migration(node);
-        holds(&page)
-    })
-    .await;
-    page
+    until_ok(node, async || Some(migration(node)).filter(&holds).ok_or(what)).await
 }
 
 /// Waits until the member reports that its history equals etcd's at `revision` or later.

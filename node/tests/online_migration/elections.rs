@@ -1,8 +1,7 @@
 //! An etcd that has missed entries is elected with the vote of a Quorate member, or the stalemate is reported.
 
-use super::cluster::{
-    Cluster, Program, get, hash, migration, put, replace, retry, wait_quoratectl, wait_switched, write,
-};
+use super::cluster::{Cluster, Program, hash, migration, replace, retry, wait_quoratectl, wait_switched, write};
+use crate::calls::{get, put};
 
 /// The etcd lacks entries from before the conversion, which only the replaced etcd's log has, and entries from after
 /// it, which fill more than one file of the archive.

@@ -7,11 +7,11 @@ use quorate_api::etcdserverpb::request_op::Request as Op;
 use tokio::task::JoinSet;
 
 use super::cluster::{
-    Cluster, Program, SHORT_TIMEOUTS, any_metric, backup, get, put, replace, restore, retry, status, wait_equal,
-    wait_migration, wait_quoratectl, wait_switched, write,
+    Cluster, Program, SHORT_TIMEOUTS, any_metric, backup, replace, restore, retry, status, wait_equal, wait_migration,
+    wait_quoratectl, wait_switched, write,
 };
 use crate::auth::unary;
-use crate::offline_migration::op;
+use crate::calls::{get, op, put};
 use crate::process::wait_for;
 
 /// Writes this many hundred keys, and returns the last revision.
@@ -94,8 +94,7 @@ async fn a_forced_canary_stops_no_member_and_keeps_no_etcd_from_joining() {
 
     // A joining etcd asks the canary for its version.
     let id = super::cluster::id(follower).await;
-    follower.kill();
-    std::fs::remove_dir_all(follower.data_dir()).unwrap();
+    follower.wipe();
     retry(leader, "", pb::MemberRemoveRequest { id }).await;
     let added =
         retry(leader, "", pb::MemberAddRequest { peer_ur_ls: vec![follower.peer_url()], is_learner: false }).await;
@@ -157,8 +156,7 @@ async fn restore_beside_quorate(state: Forgotten) {
     if state == Forgotten::InLaterTerm {
         forgotten.wait_log("remove this member, and add it again with an empty data directory");
         retry(&others[0], "", pb::MemberRemoveRequest { id: forgotten_id }).await;
-        forgotten.kill();
-        std::fs::remove_dir_all(forgotten.data_dir()).unwrap();
+        forgotten.wipe();
         crate::process::add(&others[0], forgotten, false).await;
         forgotten.start_and_wait();
         assert_eq!(retry(forgotten, "", get("after the restore")).await.count, 1);

@@ -6,7 +6,8 @@ use std::net::{Shutdown, TcpStream};
 use prost::Message as _;
 use quorate_etcd::peer::{Kind, Message, Snapshot, SnapshotMetadata, frames};
 
-use super::cluster::{Cluster, Program, SHORT_TIMEOUTS, get, get_json, retry, status, wait_equal, write};
+use super::cluster::{Cluster, Program, SHORT_TIMEOUTS, get_json, retry, status, wait_equal, write};
+use crate::calls::get;
 use crate::process::{Node, TIMEOUT};
 
 /// Sends requests with the headers of an etcd member.

@@ -1,17 +1,16 @@
 //! Quorate names the reason why it cannot join a running etcd cluster, and changes nothing.
 
-use std::fs;
-
 use quorate_api::etcdserverpb as pb;
 use quorate_etcd::peer::Version;
 use quorate_launcher::programs;
 use serde_json::Value;
 
 use super::cluster::{
-    Cluster, Program, get, get_json, hash, id, members, metric, migration, replace, retry, wait_quoratectl,
-    wait_switched, write,
+    Cluster, Program, get_json, hash, id, members, metric, migration, replace, retry, wait_quoratectl, wait_switched,
+    write,
 };
 use crate::auth::unary;
+use crate::calls::get;
 use crate::etcd::etcdctl;
 use crate::offline_migration::files;
 use crate::process::{self, Node, TIMEOUT, add, wait_for};
@@ -70,8 +69,7 @@ async fn an_empty_member_that_has_run_before_is_refused() {
     let [node, _, leader] = &mut cluster.nodes[..] else { unreachable!() };
     members(node, "").await; // A member serves only once its record has a name.
     let id = id(node).await;
-    node.kill();
-    fs::remove_dir_all(node.data_dir()).unwrap();
+    node.wipe();
     node.flag("--initial-cluster-state", "existing");
     assert_refused(node, &format!("member {id:x} has run before"));
     write(leader, "", "etcd still serves").await;

@@ -11,11 +11,12 @@ use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
 use super::cluster::{
-    Cluster, Program, Watch, call, enable_authentication, get, hash, keep_alive, local_keys, log_in, members, metric,
-    migration, put, replace, retry, status, wait_equal, wait_migration, wait_switched, write,
+    Cluster, Program, Watch, call, enable_authentication, hash, keep_alive, local_keys, log_in, members, metric,
+    migration, replace, retry, status, wait_equal, wait_migration, wait_switched, write,
 };
 use super::peer_port::assert_refuses_etcd;
 use crate::auth::unary;
+use crate::calls::{get, put};
 use crate::process::{Node, TIMEOUT, free_port, wait_for};
 
 /// Checks that all members have the same history up to `revision`.

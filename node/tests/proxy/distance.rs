@@ -17,7 +17,7 @@ fn distant_proxy(folder: &Path, node: &Node) -> (Proxy, Relay) {
 #[tokio::test(flavor = "multi_thread")]
 async fn keep_alives_overlap_and_are_answered_in_order() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let (proxy, _relay) = distant_proxy(folder.path(), &nodes[0]);
     let mut lease = LeaseClient::new(proxy.channel().await);
     for id in [1, 2] {
@@ -42,7 +42,7 @@ async fn keep_alives_overlap_and_are_answered_in_order() {
 async fn creations_of_watchers_overlap_and_are_answered_in_order() {
     const WATCHERS: i64 = 2000;
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let (proxy, _relay) = distant_proxy(folder.path(), &nodes[0]);
     let create = |watch_id| request(RequestUnion::CreateRequest(pb::WatchCreateRequest { watch_id, ..watch("k", 0) }));
     let requests = tokio_stream::iter((1..=WATCHERS).map(create));

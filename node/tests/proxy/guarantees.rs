@@ -4,12 +4,12 @@ use quorate_api::v3lockpb::LockRequest;
 use quorate_api::v3lockpb::lock_client::LockClient;
 
 use super::*;
+use crate::calls::requiring_leader;
 
 /// Opens a stream that requires a leader, as etcdctl and Kubernetes do, with a watcher for each of `keys`.
 async fn watch_with_leader(proxy: &Proxy, keys: &[&str]) -> Watch {
     let (requests, stream) = mpsc::channel(8);
-    let mut open = Request::new(ReceiverStream::new(stream));
-    open.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    let open = requiring_leader(ReceiverStream::new(stream));
     let replies = WatchClient::new(proxy.channel().await).watch(open).await.unwrap().into_inner();
     let mut watcher = Watch { requests, replies };
     for key in keys {
@@ -25,7 +25,7 @@ async fn a_stream_survives_restarts_and_a_member_that_hangs_but_ends_without_a_q
     // Each key has an upstream of its own, so every member serves one of them at first.
     const KEYS: [&str; 3] = ["a", "b", "c"];
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(folder.path(), 3);
+    let mut nodes = started(folder.path(), 3, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[]);
     let mut watcher = watch_with_leader(&proxy, &KEYS).await;
     let mut write_and_receive = async |node: &Node, value: &str| {
@@ -53,8 +53,7 @@ async fn a_stream_survives_restarts_and_a_member_that_hangs_but_ends_without_a_q
     nodes[0].resume();
     for node in &mut nodes {
         node.terminate();
-        node.start();
-        node.wait_ready(2);
+        node.start_and_wait();
         write_and_receive(node, "restarted").await;
     }
     nodes[..2].iter_mut().for_each(Node::kill);
@@ -65,7 +64,7 @@ async fn a_stream_survives_restarts_and_a_member_that_hangs_but_ends_without_a_q
 #[tokio::test(flavor = "multi_thread")]
 async fn progress_is_reported_without_a_write_and_watch_ids_are_not_reused() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[]);
     let mut watcher = Watch::open(proxy.channel().await, watch("k", 0)).await;
     watcher.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
@@ -81,7 +80,7 @@ async fn progress_is_reported_without_a_write_and_watch_ids_are_not_reused() {
 async fn a_client_that_does_not_read_delays_nobody_and_loses_nothing() {
     const WRITES: usize = 24;
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[]);
     let open = async || {
         let (requests, stream) = mpsc::channel(1);
@@ -102,7 +101,7 @@ async fn a_client_that_does_not_read_delays_nobody_and_loses_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cache_serves_neither_compacted_revisions_nor_keys_that_other_services_have_changed() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[]);
     let channel = proxy.channel().await;
     let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel.clone()));

@@ -7,8 +7,9 @@ use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use tonic::Code;
 
-use super::{Proxy, Watch, get, put, serializable, started, value};
-use crate::process::cluster;
+use super::{Proxy, Watch, serializable, value};
+use crate::calls::{get, put};
+use crate::process::{cluster, started};
 
 fn puts(count: usize, value: &str) -> pb::TxnRequest {
     let op = |number| pb::RequestOp { request: Some(Request::RequestPut(put(&format!("k{number}"), value))) };
@@ -18,7 +19,7 @@ fn puts(count: usize, value: &str) -> pb::TxnRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_operations_are_refused_without_being_decoded() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     // Decoded, these 0.6 MB need about 40 MB.
     let request = pb::TxnRequest { success: vec![pb::RequestOp::default(); 300_000], ..Default::default() };
     for flags in [&[][..], &["--namespace=app/"]] {
@@ -70,7 +71,7 @@ async fn assert_serves_others(proxy: &Proxy) {
 #[tokio::test(flavor = "multi_thread")]
 async fn leaked_streams_are_refused_while_another_connection_is_served() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[LITTLE_MEMORY]);
     let (mut leaker, mut leaked) = (LeaseClient::new(proxy.channel().await), Vec::new());
     let refusal = loop {
@@ -89,7 +90,7 @@ async fn leaked_streams_are_refused_while_another_connection_is_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leaked_watchers_are_refused_while_another_connection_is_served() {
     let folder = tempfile::tempdir().unwrap();
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy = Proxy::grpc(folder.path(), &nodes, &[LITTLE_MEMORY]);
     let (mut leaker, mut leaked) = (Watch::open(proxy.channel().await, watch("k")).await, 0);
     let refusal = loop {

@@ -8,14 +8,15 @@ use quorate_api::v3lockpb::lock_client::LockClient;
 use quorate_api::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::Code;
 
-use super::{Proxy, get, put, started};
+use super::Proxy;
 use crate::auth::unary;
-use crate::process::http_get;
+use crate::calls::{get, put};
+use crate::process::{http_get, started};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_and_elections_work_inside_the_namespace() {
     let directory = tempfile::tempdir().unwrap();
-    let nodes = started(directory.path(), 1);
+    let nodes = started(directory.path(), 1, &[]);
     let proxy = Proxy::grpc(directory.path(), &nodes, &["--namespace", "n/"]);
     let (direct, proxied) = (nodes[0].channel().await, proxy.channel().await);
     let exists = async |key: &str| unary(direct.clone(), "", get(key)).await.unwrap().count == 1;
@@ -47,7 +48,7 @@ async fn locks_and_elections_work_inside_the_namespace() {
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_that_reach_outside_the_namespace_are_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let nodes = started(directory.path(), 1);
+    let nodes = started(directory.path(), 1, &[]);
     let proxy = Proxy::grpc(directory.path(), &nodes, &["--namespace", "n/"]);
     let (direct, proxied) = (nodes[0].channel().await, proxy.channel().await);
     for (id, key) in [(1, "n/own"), (2, "outside")] {

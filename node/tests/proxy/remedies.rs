@@ -1,8 +1,8 @@
 //! The remedies that the refusals of a proxy name work.
 
-use super::{Proxy, started};
+use super::Proxy;
 use crate::authority::{Authority, flags};
-use crate::process::{free_port, http_get, run};
+use crate::process::{free_port, http_get, run, started};
 
 #[test]
 fn a_proxy_starts_with_the_flags_that_its_refusal_names() {
@@ -36,7 +36,7 @@ fn a_proxy_starts_with_the_flags_that_its_refusal_names() {
 #[test]
 fn the_metrics_that_a_namespace_hides_are_on_the_metrics_address() {
     let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
-    let nodes = started(folder.path(), 1);
+    let nodes = started(folder.path(), 1, &[]);
     let proxy =
         Proxy::grpc(folder.path(), &nodes, &["--namespace=app/", &format!("--metrics-addr=http://127.0.0.1:{port}")]);
     assert!(http_get(proxy.port, "/metrics").contains("only on --metrics-addr"));

@@ -1,5 +1,6 @@
 //! Real `quorate` processes on loopback ports and temporary directories.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, BufReader};
 use std::os::unix::process::ExitStatusExt as _;
@@ -8,6 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
+use quorate_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_api::etcdserverpb::kv_client::KvClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_launcher::{ClusterState, Member, Process, Signal, programs};
@@ -16,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 /// How long tests wait for a member to reach a state.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The log message of a member that begins to serve.
-const READY: &str = "ready to serve client requests";
+pub(crate) const READY: &str = "ready to serve client requests";
 
 /// One member with its addresses and flags. Dropping it kills its process.
 pub(crate) struct Node {
@@ -65,6 +67,26 @@ pub(crate) fn form_cluster(mut nodes: Vec<Node>, more: &[(&'static str, String)]
     nodes
 }
 
+/// Starts a new cluster whose members have these additional `flags`, and waits until it is ready.
+pub(crate) fn started(folder: impl AsRef<Path>, size: usize, flags: &[&str]) -> Vec<Node> {
+    let mut nodes = cluster(folder.as_ref(), size);
+    nodes.iter_mut().for_each(|node| node.add_flags(flags));
+    start_all(&mut nodes);
+    nodes
+}
+
+/// Starts the only member of a new cluster with these additional `flags`, and waits until it is ready.
+pub(crate) fn started_alone(folder: impl AsRef<Path>, flags: &[&str]) -> Node {
+    started(folder, 1, flags).remove(0)
+}
+
+/// Starts all `nodes`, and waits until each of them is ready.
+pub(crate) fn start_all(nodes: &mut [Node]) {
+    let starts: Vec<usize> = nodes.iter().map(|node| node.log().matches(READY).count() + 1).collect();
+    nodes.iter_mut().for_each(Node::start);
+    nodes.iter_mut().zip(starts).for_each(|(node, starts)| node.wait_ready(starts));
+}
+
 /// Returns the member `m<n>`, which belongs to no cluster until [`Node::joins`] is called.
 pub(crate) fn joiner(folder: &Path, n: usize) -> Node {
     joiner_of(folder, n, "http")
@@ -94,9 +116,8 @@ pub(crate) fn released(folder: &Path, size: usize, port: u16) -> Vec<Node> {
     for (node, port) in nodes.iter_mut().zip((port..).step_by(10)) {
         (node.client_port, node.peer_port) = (port, port + 1);
     }
-    let members: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();
+    let mut nodes = form_cluster(nodes, &[("--initial-cluster-token", "released".to_owned())]);
     for node in &mut nodes {
-        node.configure(&members.join(","), ClusterState::New, &[("--initial-cluster-token", "released".to_owned())]);
         let data_dir = folder.join(&node.name).display().to_string();
         node.flag("--data-dir", &data_dir);
     }
@@ -179,6 +200,11 @@ impl Node {
         self.flags.clone()
     }
 
+    /// Returns the value of the last flag with this name.
+    pub(crate) fn flag_value(&self, name: &str) -> String {
+        self.flags[self.flags.iter().rposition(|flag| flag == name).unwrap() + 1].clone()
+    }
+
     /// Replaces all arguments for later starts.
     pub(crate) fn replace_flags(&mut self, flags: Vec<String>) {
         self.flags = flags;
@@ -225,9 +251,7 @@ impl Node {
 
     /// Starts the process, and waits until it is ready.
     pub(crate) fn start_and_wait(&mut self) {
-        let starts = self.log().matches(READY).count() + 1;
-        self.start();
-        self.wait_ready(starts);
+        start_all(std::slice::from_mut(self));
     }
 
     /// Starts the etcd at `program` instead of Quorate, with the same flags, directory and log file.
@@ -254,11 +278,6 @@ impl Node {
     /// Returns the peak resident memory of the process, in bytes.
     pub(crate) fn memory_peak(&self) -> u64 {
         quorate_launcher::memory(self.pid()).expect("running").peak_bytes
-    }
-
-    /// Returns the number of files that the process has open.
-    pub(crate) fn open_files(&self) -> usize {
-        std::fs::read_dir(format!("/proc/{}/fd", self.pid())).unwrap().count()
     }
 
     /// Returns the number of the process's threads that have this name.
@@ -298,6 +317,12 @@ impl Node {
     /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.process.kill();
+    }
+
+    /// Kills the process, and deletes its data directory.
+    pub(crate) fn wipe(&mut self) {
+        self.kill();
+        std::fs::remove_dir_all(self.data_dir()).unwrap();
     }
 
     /// Sends SIGSTOP, and waits until the process has stopped.
@@ -346,10 +371,36 @@ impl Node {
 }
 
 /// Waits until `holds` returns true. After a minute, panics with `what` and the log of `node`.
-pub(crate) async fn wait_for(what: &str, node: &Node, mut holds: impl AsyncFnMut() -> bool) {
-    let until = Instant::now() + TIMEOUT;
+pub(crate) async fn wait_for(what: &str, node: &Node, holds: impl AsyncFnMut() -> bool) {
+    wait_at_most(TIMEOUT.as_secs(), what, node, holds).await;
+}
+
+/// Waits until `holds` returns true. After this many `seconds`, panics with `what` and the log of `node`.
+pub(crate) async fn wait_at_most(seconds: u64, what: &str, node: &Node, mut holds: impl AsyncFnMut() -> bool) {
+    let until = Instant::now() + Duration::from_secs(seconds);
     while !holds().await {
         assert!(Instant::now() < until, "{what}:\n{}", node.log());
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Blocks the thread until `holds` returns true. Panics after a minute.
+pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let until = Instant::now() + TIMEOUT;
+    while !holds() {
+        assert!(Instant::now() < until, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Repeats `attempt` until it succeeds, and returns its result. After a minute, panics with the error and the log of `node`.
+pub(crate) async fn until_ok<T, E: Display>(node: &Node, mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let until = Instant::now() + TIMEOUT;
+    loop {
+        match attempt().await {
+            Ok(result) => return result,
+            Err(error) => assert!(Instant::now() < until, "{error}\n{}", node.log()),
+        }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -383,14 +434,8 @@ pub(crate) fn unpack(archive: &str, into: &Path) {
 /// Adds `node` through `by`. It retries, because a cluster refuses in the first seconds after a member has started.
 pub(crate) async fn add(by: &Node, node: &mut Node, is_learner: bool) -> pb::MemberAddResponse {
     let request = pb::MemberAddRequest { peer_ur_ls: vec![node.peer_url()], is_learner };
-    let until = Instant::now() + Duration::from_secs(60);
-    let added = loop {
-        match pb::cluster_client::ClusterClient::new(by.channel().await).member_add(request.clone()).await {
-            Ok(added) => break added.into_inner(),
-            Err(status) => assert!(Instant::now() < until, "{status}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+    let add = async || ClusterClient::new(by.channel().await).member_add(request.clone()).await;
+    let added = until_ok(by, add).await.into_inner();
     node.joins(&added.members, added.member.as_ref().unwrap().id);
     added
 }
