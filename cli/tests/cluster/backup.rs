@@ -9,7 +9,7 @@ use quorate_api::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_launcher::programs;
 use rustix::process::Signal;
 
-use super::command::{Going, OnTerminal, client, quoratectl, run, wait_for};
+use super::command::{Going, OnTerminal, client, quoratectl, run, wait_for, wait_until};
 use super::server::Server;
 use super::status::{endpoint, start};
 use super::undo::Shell;
@@ -271,9 +271,7 @@ async fn nothing_is_left_of_a_backup_that_fails_or_is_interrupted() {
     let (code, _, error) = run(&nobody, &["snapshot", "save", path, "--command-timeout", "100ms"]);
     assert_eq!((code, names(folder.path())), (Some(5), vec![]), "{error}");
     let mut going = Going::start(&nobody, &["snapshot", "save", path]);
-    while names(folder.path()).is_empty() {
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
+    wait_until("the file exists", || !names(folder.path()).is_empty());
     // It listens for signals before it makes the file.
     assert_eq!(going.end(Signal::INT), -2);
     assert_eq!(names(folder.path()), [""; 0]);

@@ -121,7 +121,8 @@ pub(crate) fn wait_for(path: &Path, text: &str) {
     wait_until(&format!("{} contains {text:?}", path.display()), is_written);
 }
 
-fn wait_until(condition: &str, mut holds: impl FnMut() -> bool) {
+/// Waits until `holds` returns true. `condition` describes it in the panic after a timeout.
+pub(crate) fn wait_until(condition: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < TIMEOUT, "timed out waiting until {condition}");

@@ -1,7 +1,6 @@
 //! Tests conditional writes, `put --ttl`, `lock --wait`, and the forms in which one command's output reaches the next.
 
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -127,7 +126,7 @@ fn json_has_exact_texts(shell: Shell) {
 #[test]
 fn a_lost_reply_is_not_a_failed_condition() {
     let scenario = |shell: Shell| {
-        let directory = Path::new(shell.0.strip_prefix("unix://").unwrap()).parent().unwrap();
+        let directory = shell.directory();
         let relay = Relay::start(directory, "held-back");
         let mut put = Going::start(&relay.endpoint, &["put", "k", "held-back", "--if-absent", "--ttl=10m"]);
         let mut held = relay.held();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, test_kill_process};
 
-use super::command::{Going, OnTerminal, quoratectl, run, wait_for};
+use super::command::{Going, OnTerminal, quoratectl, run, wait_for, wait_until};
 use super::server::Server;
 use super::undo::{Shell, on_both, on_etcd, on_quorate};
 
@@ -152,12 +152,9 @@ fn a_program_outlives_neither_its_holder_nor_its_guard() {
         rustix::process::kill_process(holder.guard, Signal::KILL).unwrap();
         holder.fails_with("the program was killed");
 
-        let (mut holder, began) = (Holder::start(shell.0, "600"), Instant::now());
+        let mut holder = Holder::start(shell.0, "600");
         holder.lock.end(Signal::KILL);
-        while holder.is_running() {
-            assert!(began.elapsed() < Duration::from_secs(60), "the program is still running");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        wait_until("the program has exited", || !holder.is_running());
     };
     on_quorate(scenario, &[]);
 }

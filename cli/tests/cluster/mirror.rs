@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use super::command::{Going, run};
+use super::command::{Going, run, wait_until};
 use super::relay::Relay;
 use super::server::Server;
 use super::undo::Shell;
@@ -12,9 +12,8 @@ const HELD: &str = "held back";
 
 /// Waits until `key` has `value`.
 fn wait_for(endpoint: &str, key: &str, value: &str) {
-    while run(endpoint, &["get", key, "--print-value-only"]).1 != format!("{value}\n") {
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
+    let has_value = || run(endpoint, &["get", key, "--print-value-only"]).1 == format!("{value}\n");
+    wait_until(&format!("{key} is {value}"), has_value);
 }
 
 #[tokio::test(flavor = "multi_thread")]

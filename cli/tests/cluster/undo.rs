@@ -6,6 +6,7 @@ mod in_flight;
 mod times;
 
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_core::format::crc32c::Crc32c;
@@ -20,7 +21,12 @@ use super::server::Server;
 #[derive(Clone, Copy)]
 pub(super) struct Shell<'a>(pub(super) &'a str);
 
-impl Shell<'_> {
+impl<'a> Shell<'a> {
+    /// Returns the directory of the member's unix sockets.
+    pub(super) fn directory(self) -> &'a Path {
+        Path::new(self.0.strip_prefix("unix://").unwrap()).parent().unwrap()
+    }
+
     pub(super) fn run(self, line: &str) -> (Option<i32>, String, String) {
         run(self.0, &line.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>())
     }

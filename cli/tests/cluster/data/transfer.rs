@@ -1,7 +1,6 @@
 //! Tests `export` and `import`.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -15,10 +14,6 @@ const FILE: &str = r#"{"format":"quoratectl export 1","prefix":"a/","revision":9
 {"key":"a/3","value_base64":"dGhyZWU="}
 {"keys":3}
 "#;
-
-fn socket_directory(shell: Shell<'_>) -> &Path {
-    Path::new(shell.0.strip_prefix("unix://").unwrap()).parent().unwrap()
-}
 
 /// Returns a temporary file with `content`, and the command that imports it.
 pub(super) fn import_of(content: impl AsRef<[u8]>) -> (tempfile::NamedTempFile, String) {
@@ -205,7 +200,7 @@ fn an_unreachable_cluster_is_reported_as_by_get() {
 
 /// Imports one key at a time, through a relay that holds back the write of the second key.
 fn start_import(shell: Shell, import: &str) -> (Going, Relay) {
-    let relay = Relay::start(socket_directory(shell), "held-back");
+    let relay = Relay::start(shell.directory(), "held-back");
     let words = Vec::from_iter(import.split(' ').chain(["--max-txn-ops=1", "--command-timeout=60s"]));
     (Going::start(&relay.endpoint, &words), relay)
 }

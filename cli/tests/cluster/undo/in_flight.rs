@@ -2,7 +2,6 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
 use std::thread;
 
 use rustix::process::Signal;
@@ -14,15 +13,11 @@ use crate::cluster::relay::Relay;
 /// The value whose write is held back.
 const HELD: &str = "held-back";
 
-fn directory(shell: Shell<'_>) -> &Path {
-    Path::new(shell.0.strip_prefix("unix://").unwrap()).parent().unwrap()
-}
-
 /// Relays one connection, and calls `before` with the client's bytes before it passes them on. Returns the endpoint.
 pub(crate) fn intercept(shell: Shell, mut before: impl FnMut(Shell, &[u8]) + Send + 'static) -> String {
-    let path = directory(shell).join("relay.sock");
+    let path = shell.directory().join("relay.sock");
     let listener = UnixListener::bind(&path).unwrap();
-    let mut server = UnixStream::connect(directory(shell).join("client.sock")).unwrap();
+    let mut server = UnixStream::connect(shell.directory().join("client.sock")).unwrap();
     let endpoint = shell.0.to_owned();
     thread::spawn(move || {
         let mut client = listener.accept().unwrap().0;
@@ -94,7 +89,7 @@ fn a_revoked_lease_stops_only_its_own_keys() {
 /// Deletes three keys, and restores them one at a time through a relay that holds back the second write.
 fn start_undo(shell: Shell) -> (Going, Relay) {
     shell.ok(&format!("put a/1 old; put a/2 {HELD}; put a/3 old; del a/ --prefix"));
-    let relay = Relay::start(directory(shell), HELD);
+    let relay = Relay::start(shell.directory(), HELD);
     let words =
         ["undo", "a/", "--revisions=5", "--apply", "--accept-skipped", "--max-txn-ops=1", "--command-timeout=60s"];
     (Going::start(&relay.endpoint, &words), relay)
