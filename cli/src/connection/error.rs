@@ -93,7 +93,7 @@ mod tests {
     fn messages_match_grpc_go() {
         let error = io::Error::from(rustix::io::Errno::CONNREFUSED);
         let refused = ConnectError::Dial { address: "a:1".to_owned(), error };
-        let dropped = ConnectError::Preface { reason: "EOF".to_owned(), tls_error: None };
+        let dropped = ConnectError::Preface { reason: "EOF".to_owned(), fault: None };
         for (error, description) in [
             (refused, "transport: Error while dialing: dial tcp a:1: connect: connection refused"),
             (ConnectError::TimedOut, "transport: Error while dialing: i/o timeout"),
