@@ -87,7 +87,7 @@ enum FileError {
     #[error("{key}: expected {expected}, but found {found}")]
     WrongType { key: String, expected: &'static str, found: String },
     #[error("{key}: invalid value {value:?}: {reason}")]
-    InvalidValue { key: String, flag: &'static str, value: String, reason: ValueError },
+    InvalidValue { key: String, flag: &'static str, value: String, reason: Box<ValueError> },
 }
 
 /// Reads the flags in the file at `path`, and adds any `warnings`, even if it then fails.
@@ -166,7 +166,12 @@ impl Reader<'_> {
                             }
                             _ => self.flags.set(name, &text),
                         };
-                        set.map_err(|reason| FileError::InvalidValue { key, flag: name, value: text, reason })?;
+                        set.map_err(Box::new).map_err(|reason| FileError::InvalidValue {
+                            key,
+                            flag: name,
+                            value: text,
+                            reason,
+                        })?;
                     }
                 }
                 None if WITHOUT_EFFECT.contains(&key.as_str()) => {}

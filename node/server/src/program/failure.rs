@@ -130,12 +130,13 @@ fn unit_advice(config: &MemberConfig, error: &LaunchError) -> Option<String> {
             _,
         ) => unit::file_advice(path, error.kind()),
         (LaunchError::Tls(TlsError::Open { path, .. }), _) => unit::input_advice([path.as_path()]),
-        (LaunchError::Takeover(ConversionError { path, reason }), _) => match reason {
-            Reason::Io(error) | Reason::DataDir(DataDirError::Io { error, .. }) => {
-                unit::file_advice(path, error.kind())
-            }
-            _ => None,
-        },
+        (
+            LaunchError::Takeover(ConversionError {
+                path,
+                reason: Reason::Io(error) | Reason::DataDir(DataDirError::Io { error, .. }),
+            }),
+            _,
+        ) => unit::file_advice(path, error.kind()),
         (LaunchError::Auth(_), AuthToken::Jwt(keys)) => of_inputs(&[&keys.private_key, &keys.public_key]),
         (LaunchError::Io(error) | LaunchError::Boot(BootError::Io(error)), _) => match error.get_ref() {
             Some(inner) if let Some(audit::OpenError(path, error)) = inner.downcast_ref() => {

@@ -31,8 +31,7 @@ pub(super) fn unknown_leader(rng: &mut Rng) -> Outcome {
     let names = [
         (disk(0), true),
         (FOREIGN, false),
-        // The oldest builds send their term instead of a name.
-        (Incarnation((1 << 34) - 1), true),
+        (Incarnation((1 << 34) - 1), false),
         (Incarnation(1 << 34), false),
         (placeholder(BACKUP), is_awaited || (start, entries) == (1, 0)),
     ];
