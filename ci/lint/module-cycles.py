@@ -72,7 +72,9 @@ class Crate:
         source = root.read_text()
         self.read((), root, source)
         sections = source.split("\n// Layer ")
-        self.layers: dict[Name, int] = {(name,): n for n, section in enumerate(sections) for name, _ in MODULE.findall(section)}
+        self.layers: dict[Name, int] = {
+            (name,): n for n, section in enumerate(sections) for name, _ in MODULE.findall(section)
+        }
         directories = {name[:-1] for name in self.modules}
         # The modules that must not be part of a cycle.
         self.checked = directories | {name for name, module in self.modules.items() if module.file.parent in LAYERED}
