@@ -17,7 +17,7 @@ TELEMETRY = REPOSITORY / "node/server/src/telemetry"
 METRIC_DEFINITIONS = [
     r'/// (?P<help>.*)\n +\w+: \w+\("(?P<name>quorate_\w+)"',
     r'"(?P<name>quorate_\w+)",\s+"(?P<help>[^"]+)"',
-    r"# HELP (?P<name>quorate_\w+) (?P<help>[^\\]+)\\n",
+    r'let help = "(?P<help>[^"]+)";\n.*Opts::new\("(?P<name>quorate_\w+)", help\)',
 ]
 METRIC_NAME = re.compile(r'"(quorate_\w+)"')
 FINDING = re.compile(r'((?:///.*\n)+)pub const \w+: &str = "(.*)";')
