@@ -27,4 +27,10 @@ ignored_for() {
 need "${@:4}"
 export -f seeds tests ignored_for
 export target etcds size=$2 day=$QUORATE_DAY
-exec ci/lib/limit.py "$1" bash -euo pipefail -c "$3"
+command=(bash -euo pipefail -c "$3")
+# The kernel may share the CPU equally among sessions, whatever the priority of their processes, and test servers start their
+# own. A background job therefore gets a session with the lowest priority. Without root, the kernel may refuse that priority.
+if [ -n "${QUORATE_BACKGROUND:-}" ]; then
+  command=(setsid --wait nice -n 19 sh -c '(echo 19 >/proc/self/autogroup) 2>/dev/null; exec "$@"' sh "${command[@]}")
+fi
+exec ci/lib/limit.py "$1" "${command[@]}"

@@ -190,6 +190,13 @@ class Runner(unittest.TestCase):
         output = self.expect(1, rows + row("c", "test -e $OUT/a", 'needs = ["idle"]'), "merge")
         self.assertRegex(output, r"(?s)\n19\n.*\na +FAILED with exit code 1.*\nb +passed.*\nc +passed")
 
+    def test_a_background_job_has_its_own_session_and_outlasts_jobs_that_run_together(self) -> None:
+        session = "python3 -c 'import os; print(os.getsid(0))' >$OUT/{}; "
+        rows = row("a", session.format("a") + "until [ -e $OUT/c ]; do sleep 0.1; done", "background = true", minutes=1)
+        rows += row("b", session.format("b"), "together = true") + row("c", "touch $OUT/c")
+        self.expect(0, rows, "merge")
+        self.assertNotEqual((self.out / "a").read_text(), (self.out / "b").read_text())
+
     def test_two_background_jobs_overlap(self) -> None:
         meet = "touch $OUT/{}; until [ -e $OUT/{} ]; do sleep 0.1; done"
         rows = [row(name, meet.format(name, other), "background = true") for name, other in ("ab", "ba")]
