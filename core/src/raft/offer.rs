@@ -1,6 +1,19 @@
 //! Lets a follower commit entries before its leader does, if the two are a quorum.
 //!
 //! `docs/internals/early-commit.md` has the safety argument. Labels such as L1 name its conditions.
+//!
+//! # Reads while syncs hang
+//!
+//! The leader still returns a read index while an offer is open and syncs hang:
+//!
+//! - If its own syncs hang, it has already synced the offered entries (L1), and commits them once a follower
+//!   acknowledges them.
+//! - If the holder's syncs hang, the third voter acknowledges the entries, even if the holder has died.
+//! - If syncs hang on the third voter, on both followers or on all members, a running holder answers the read's round
+//!   (R2). If the holder died after it had acknowledged the entries, or after the offer lapsed, the offer is closed.
+//!
+//! A voter that reports an unfinished sync, lacks disk space, has an overloaded link or is catching up stops all new
+//! offers (L5). The open offers then lapse, and the cluster runs plain Raft.
 
 use bincode::{Decode, Encode};
 

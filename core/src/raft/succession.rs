@@ -1,5 +1,63 @@
 //! Decides when a follower has lost its leader, and which of the followers campaigns then. Nothing here affects safety,
-//! because it only moves timers and abandons pre-votes. `docs/internals/failover.md` explains each rule.
+//! because it only moves timers and abandons pre-votes. `docs/internals/failover.md` has that argument, and the limits.
+//!
+//! Below, H is the heartbeat interval and T is the election timeout.
+//!
+//! # Detecting a dead process
+//!
+//! A stream counts as open only after the peer's first message, so a proxy that accepts a connection and closes it
+//! counts as a failure to dial. Errors of DNS or certificates do not count. A follower *suspects* a peer if all of
+//! these conditions hold:
+//!
+//! | Condition | Otherwise the cause may be |
+//! |---|---|
+//! | The peer is its leader, and the follower is not following etcd. | another member's failure |
+//! | No stream that the peer dialled is open. | a restarted proxy in front of the leader, or stale DNS |
+//! | No stream that the follower dialled is open. | a restarted proxy in front of the follower |
+//! | Dialling has failed. | connections that a firewall has reset |
+//! | Streams in both directions were open less than T/2 ago. | one fault on a link that works in one direction only |
+//!
+//! The leader is lost H/2 later. Two events end the suspicion, before or after that time. The member then abandons its
+//! pre-vote, and waits until T after the leader's last message:
+//!
+//! - A message from the leader arrives.
+//! - A stream to or from any peer opens. If a proxy that carries all links restarts, two followers may reconnect to
+//!   each other before they reconnect to the leader. They must not elect one of themselves then.
+//!
+//! If the leader returns after a quorum has granted a pre-vote, the candidate's new term deposes it anyway. A member
+//! therefore considers vote requests for T after such a grant, so that the election can finish. If the leader has
+//! appended entries meanwhile, the member must refuse its vote, and campaigns itself after H.
+//!
+//! # Stalls of the network
+//!
+//! A leader steps down after T without a quorum. If the network has only stalled, its last heartbeats still arrive, and
+//! would make the followers wait for another T. The leader therefore asks for pre-votes at once, and a follower that
+//! gets such a request loses that leader.
+//!
+//! A path that drops large packets stops one connection, while heartbeats continue on another. After about two seconds,
+//! the receiver ignores that peer's heartbeats and votes, so that they do not maintain a leader that cannot commit.
+//!
+//! # Avoiding a split vote
+//!
+//! The candidates are ordered during the *succession*, which lasts for 5H after the leader is lost, or for T/2 if that
+//! is shorter:
+//!
+//! - A *pre-candidate*, which is a member that asks for pre-votes, repeats its request every H/4, because the voters
+//!   lose the leader at slightly different times.
+//! - A follower that grants a pre-vote postpones its own campaign until after the succession.
+//! - A pre-candidate that grants a pre-vote to a *preferred* member abandons and postpones its own campaign. The more
+//!   recent log is preferred, then the former leader of the term, then the shorter election timeout, and then the lower
+//!   ID.
+//! - A member with a longer election timeout than other connected voters campaigns later, by the longest of the shorter
+//!   timeouts. The lost leader does not count.
+//!
+//! With two survivors and an ordered link, the preferred member's request arrives before its grant, so only one of them
+//! becomes a candidate. With more survivors a split vote is unlikely, and costs another timeout.
+//!
+//! The order never makes a member refuse a vote. After the succession, and until a member has heard the leader of its
+//! term, the timeouts are random as in Raft, and yielding only ends the current pre-vote. A preferred candidate that
+//! cannot win, because it receives nothing or its disk hangs, therefore delays the others until at most T after the
+//! succession began.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::cmp::Reverse;
