@@ -1,4 +1,4 @@
-//! Continuous backup. `docs/internals/archive.md` explains the design and the format.
+//! Continuous backup. `docs/internals/archive.md` explains the design, and `archive/object.rs` has the format.
 //!
 //! The applier records its batches in a [`Backlog`]. On the leader, the [`Archiver`] turns the backlog into *segments*,
 //! and now and then the whole store into a *base*. To read an archive, [`read_timelines`] lists it, and [`restore`] loads a

@@ -1,8 +1,16 @@
 //! The backend: a write buffer in front of a fjall database, whose tables are always a prefix of the committed batches.
 //!
 //! fjall owns the tables, the manifest, merges, recovery and reads from disk. Rows reach it through ingestion and not
-//! through its journal and memtable, so a commit or a read of a recent row never waits for the disk. See
-//! `docs/internals/storage.md` for the reasons.
+//! through its journal and memtable, so a commit or a read of a recent row never waits for the disk.
+//!
+//! fjall's write batches would need no buffer of our own, but they have three drawbacks:
+//! - Every batch and read takes a lock that fjall holds while it syncs its manifest, so no row could be read on a
+//!   network thread.
+//! - A fjall snapshot keeps all later memtables in memory, so a slow backup would use memory without bound.
+//! - Batches go through fjall's journal, although the write-ahead log already has their data.
+//!
+//! A read looks in the write buffers, then in a cache of single rows, and then in fjall. Only the last step can wait
+//! for the disk, so network threads use only the first two.
 //!
 //! The backend meets the crash contract as follows:
 //! - Write buffers take whole batches, are frozen between batches, and are ingested in order. Each becomes a set of

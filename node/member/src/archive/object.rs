@@ -1,4 +1,33 @@
 //! The names and the encoding of the objects in an archive. Both are stored data, which every later version must read.
+//!
+//! ```text
+//! heads/TIMELINE
+//! TIMELINE/clusters/CLUSTER
+//! TIMELINE/log/POINT-POINT-WRITER
+//! TIMELINE/log/POINT-POINT-WRITER-gap
+//! TIMELINE/log/POINT-POINT-WRITER-step
+//! TIMELINE/base/POINT-WRITER-NUMBER
+//! TIMELINE/base/POINT-WRITER-NUMBER-last
+//! ```
+//!
+//! A `POINT` is `INDEX.REVISION.TIME.HASH`, with the time in Unix milliseconds. `WRITER` is random for each term of a
+//! leader. Only heads are ever replaced. A segment continues any object that ends at its first index and hash, so the
+//! names alone give the restorable ranges. A base exists once all its parts do. Other names are ignored, and never
+//! deleted.
+//!
+//! Each object is one zstd frame. It contains the line `quorate archive`, the version byte 1, the body, and a
+//! little-endian CRC-32C of the object's name and the preceding bytes. Readers refuse unknown versions. Bodies use the
+//! encoding in `core/src/format/codec.rs`:
+//!
+//! | Object | Body |
+//! |---|---|
+//! | Segment | A list of batches. Each has its last point and its encoded entries. |
+//! | Part of a base | A list of rows, in key order. |
+//! | Head | A point, and the boot ID of the cluster's latest proposer. |
+//! | Claim, or marker of a gap or of a step of the clock | An empty list. |
+//!
+//! An encrypted object has the version byte 2. Its body is an age file, which holds the zstd frame of the ordinary
+//! object. A member cannot decrypt it, and checks its uploads by the outer checksum. Heads are never encrypted.
 
 use std::fmt;
 use std::num::ParseIntError;
