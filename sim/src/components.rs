@@ -1,9 +1,18 @@
 //! Component tests, which run one part of a member on generated inputs, without a cluster or an event queue.
 //!
-//! A test compares the component with an independent model, or states one of its promises. `cargo test` runs each test
-//! with a few seeds, and `quorate-sim search` with any number of them.
+//! In the main run, few queues reach their limits, and a store has few keys. A component test reaches such situations.
+//! It compares the component with an independent model, or states one of its promises, because a test that copies the
+//! product's formula agrees with a wrong rule. `cargo test` runs each test with a few seeds, and `quorate-sim` with any
+//! number of them:
 //!
-//! To add a test, add it to `TESTS` in the file of its component. A failure is a contradiction, unless the check uses
+//! ```sh
+//! quorate-sim search components --seeds 0..1000   # all component tests
+//! quorate-sim search store --minutes 1            # the tests of one component
+//! quorate-sim --seed 7 log                        # one test with one seed
+//! ```
+//!
+//! To add a test, add it to `TESTS` in the file of its component. Search it with a release build, and copy its line
+//! from `counters.txt` to `modes/side_runs/costs.txt`. A failure is a contradiction, unless the check uses
 //! `suspect_unless!` or the table marks the whole test as a `policy`.
 
 use std::fmt::{Debug, Display};

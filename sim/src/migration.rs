@@ -1,4 +1,8 @@
-//! The parts that a run has only if it migrates from a running etcd cluster. `docs/internals/simulator.md` describes it.
+//! The parts that a run has only if it migrates from a running etcd cluster.
+//!
+//! A run starts with three or five *model etcd members*, whose Raft shares no code with `core`. An operator replaces
+//! them under load, and then switches or goes back. The model uses Quorate's store, so it cannot show that a real etcd
+//! applies an entry differently. `quorate-jepsen` therefore migrates real clusters too.
 //!
 //! Quorate members, clients, faults and most oracles are those of every run. `plan/migration.rs` draws the steps.
 //!

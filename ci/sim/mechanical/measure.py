@@ -3,7 +3,9 @@
 
 One build of a copy of the source contains the whole sample. The seeds and the component tests first run without a
 mutation. Each mutation then gets the seeds and the tests that reached its code, and a separate verdict from each kind.
-docs/internals/simulator.md explains the verdicts.
+
+If no run detects a mutation, the verdict is `missed` if it affected a run, `unchanged` if all traces stayed the same,
+and `unreached` if no run executed the code.
 """
 
 import argparse

@@ -2,7 +2,7 @@
 //!
 //! The oracles of the main run require progress, so its faults must leave a quorum. A *disaster trial* has no such limit,
 //! because it works on disks of its own. It requires correct data or a refusal. Each run ends with those that its seed
-//! chooses.
+//! chooses. A violation names its trial, which you can repeat alone, as in `quorate-sim --seed 7 disaster`.
 
 use quorate_core::rng::Rng;
 

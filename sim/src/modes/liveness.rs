@@ -1,5 +1,5 @@
-//! The liveness mode: faults stay, and the cluster must work in spite of them. `docs/internals/simulator.md` describes
-//! it.
+//! The liveness mode: faults stay, and the cluster must work in spite of them, with the server's own timeouts and
+//! message sizes.
 //!
 //! A run drives the main simulation from the outside, so all of its oracles apply too.
 //!

@@ -1,5 +1,5 @@
 //! The kill matrix: which planted mistakes the simulator notices, by which oracle or component test, and
-//! after how many seeds.
+//! after how many seeds. A seed counts only if it passes without the mutant.
 
 use std::io::{self, Write};
 

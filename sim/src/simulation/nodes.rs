@@ -1,4 +1,7 @@
-//! Runs each member as a madsim node. `docs/internals/simulator.md` describes the two schedulers.
+//! Runs each member as a madsim node. `docs/reference/simulator.md` compares the two schedulers.
+//!
+//! madsim provides the timers, the delivery of frames, partitions and crashes. A frame takes at least 2 ms there, so
+//! only the scheduler `queue` reaches the races in which a frame overtakes a shorter sync. CI runs both.
 //!
 //! The task of a member's node handles that member's events, and a *supervisor* task handles all others, such as those of
 //! clients and of dead processes. The event queue is their common list of deadlines: a madsim timer wakes the task that
