@@ -7,6 +7,14 @@
 //! | `kill PID`, or `docker stop` | yes | no | no |
 //! | a terminal, or `kill %1` | yes | yes | no |
 //! | systemd | yes | yes | yes |
+//!
+//! The signal is then passed on as follows:
+//!
+//! | Sender | What `lock` does |
+//! |---|---|
+//! | `kill PID` or `docker stop` | It signals the program, but not its descendants. |
+//! | a terminal, or `kill %1` | It signals the program's process group if that is separate, as under `timeout`. |
+//! | systemd, which signals all processes | nothing |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
