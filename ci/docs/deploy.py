@@ -69,7 +69,7 @@ def check_settings(admin: Machine, members: list[Machine]) -> None:
 
     for member in members:
         variables = on(member, "cat /proc/$(systemctl show --value --property MainPID quorate)/environ").split("\0")
-        assert "ETCD_AUTO_COMPACTION_RETENTION=1h" in variables, variables
+        assert "ETCD_CLIENT_CERT_AUTH=true" in variables, variables
         on(member, "grep -x ETCD_INITIAL_CLUSTER_STATE=existing /etc/quorate/quorate.conf")
         assert "unrecognized environment variable" not in (log := on(member, "journalctl --unit quorate")), log
         on(member, "systemctl is-enabled quorate; ! find /etc/quorate -name '*.key' -perm /077 | grep .")

@@ -76,6 +76,10 @@ DIRECT = [
         Step("quota list", "/{id}/|runs etcd", (0, 1)),
         Step("quota remove /{id}/", "Quota removed|runs etcd", (0, 1)),
     ],
+    [
+        Step("config set quota-backend-bytes=8GiB", "have a quota|runs etcd", (0, 1)),
+        Step("config unset quota-backend-bytes", "uses its own|runs etcd", (0, 1)),
+    ],
     # A real run would discard the history that the other scripts read.
     [Step("reclaim --dry-run", "^Would discard")],
     [Step("migrate status", "{victim}", (0, 1, 2))],

@@ -110,7 +110,8 @@ class Case:
         threading.Thread(target=self.measure_memory, args=[finished]).start()
 
     def start(self) -> None:
-        self.cluster.start(f"--max-txn-ops={TXN_PUTS_MAX}", *LIMIT_FLAGS[self.limit])
+        # Without a retention, history would give way during a slow fill.
+        self.cluster.start(f"--max-txn-ops={TXN_PUTS_MAX}", "--auto-compaction-retention=24h", *LIMIT_FLAGS[self.limit])
 
     def measure_memory(self, finished: threading.Event) -> None:
         while not finished.wait(0.02):

@@ -7,6 +7,7 @@ mod cert;
 mod changes;
 mod check;
 pub(crate) mod completion;
+mod config;
 mod context_update;
 mod contexts;
 pub(crate) mod del_preview;

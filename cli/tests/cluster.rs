@@ -7,6 +7,7 @@ mod check;
 mod command;
 mod completion;
 mod conditions;
+mod config_set;
 mod contexts;
 mod data;
 mod doctor;

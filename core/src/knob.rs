@@ -30,7 +30,7 @@ knobs! {
     WatchUnbatchedRevisions WatchGroup RingAgeMicros RingIdleBytes WalWriteBytes WalReadBytes FlushBytes
     ReclaimPauseMicros SpaceRecoveryChecks ListingPieceBytes RangeStreamBytes
     EventPartBytes SharedEvents CachedReplies LogRunBytes KeptEntries RebuildDelayMicros LoadChunkRecords
-    SentByteWeight ChokedPeriods MergedRoles
+    SentByteWeight ChokedPeriods MergedRoles RecentHistoryMicros
 }
 
 #[cfg(feature = "knobs")]

@@ -131,6 +131,7 @@ pub mod auth;
 pub mod blob;
 pub mod bump;
 pub mod command;
+pub mod compaction_record;
 pub mod entry;
 pub mod error;
 #[cfg(not(feature = "mutants"))]
@@ -138,6 +139,7 @@ pub mod format;
 pub mod knob;
 mod load;
 pub mod operation;
+pub mod overrides;
 pub mod parallel;
 pub mod quota;
 #[cfg(not(feature = "mutants"))]

@@ -13,7 +13,7 @@ use crate::auth::Author;
 use crate::blob::Source;
 use crate::command::{Command, Origin, Outcome};
 use crate::error::Error;
-use crate::{BootId, FeatureLevel, LogIndex, archive, bump, quota, restore, v2};
+use crate::{BootId, FeatureLevel, LogIndex, archive, bump, overrides, quota, restore, v2};
 
 /// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub enum Operation {
     Restore(Box<restore::Command>),
     /// Raises the counters after a recovery. Its result is [`Outcome::Done`].
     Bump(Box<bump::Command>),
+    /// Changes the settings that override flags. Its result is [`Outcome::Done`].
+    Override(Box<overrides::Command>),
 }
 
 impl Operation {
@@ -45,6 +47,7 @@ impl Operation {
             Self::Quota(_) => quota::LEVEL,
             Self::Restore(command) => command.level(),
             Self::Bump(_) => bump::LEVEL,
+            Self::Override(_) => overrides::LEVEL,
         }
     }
 
@@ -90,6 +93,12 @@ impl From<restore::Command> for Operation {
 impl From<bump::Command> for Operation {
     fn from(command: bump::Command) -> Self {
         Self::Bump(Box::new(command))
+    }
+}
+
+impl From<overrides::Command> for Operation {
+    fn from(command: overrides::Command) -> Self {
+        Self::Override(Box::new(command))
     }
 }
 

@@ -64,7 +64,7 @@ mod state_hash;
 mod traffic;
 mod waiting;
 
-pub use compactor::{AutoCompaction, RevisionAges};
+pub use compactor::{AutoCompaction, Capacity, Discard, HistoryLimit, HistoryMessage, LimitedResource, RevisionAges};
 pub use handover::{Handover, HandoverReason};
 pub use peer::{ChunkAck, LeaderReply, LeaderRequest, MembersReport, PeerMessage, SnapshotChunk, SnapshotId};
 pub use proposal::ttl_min;
@@ -123,9 +123,11 @@ pub struct Config {
     /// The interval at which the leader records each lease's remaining TTL in the log. Only leases with a TTL longer
     /// than this interval are checkpointed. (etcd: 5 min)
     pub lease_checkpoint: Duration,
-    /// The automatic compaction policy that this member uses while it is the leader. `None` disables automatic
-    /// compaction.
+    /// The automatic compaction policy that this member uses while it is the leader. With `None`, it keeps all
+    /// history for which the members have room. The store may [override](crate::overrides) it.
     pub auto_compaction: Option<AutoCompaction>,
+    /// The limit for the store's logical size, if there is one. The store may [override](crate::overrides) it.
+    pub quota_bytes: Option<u64>,
     /// The name and client URLs that this member publishes to the cluster after it starts. If `None`, it publishes
     /// nothing. (etcd: publish)
     pub publish: Option<Member>,
@@ -157,6 +159,7 @@ impl Config {
             held_max: 10_000,
             lease_checkpoint: Duration::from_secs(300),
             auto_compaction: None,
+            quota_bytes: None,
             publish: None,
             initial_members: Vec::new(),
             leader_priority: 0,
@@ -358,6 +361,7 @@ impl Replica {
                 self.raft.limit_log_memory(bytes);
                 self.consensus(raft::Input::Wake, out);
             }
+            io::Input::CompactionPlanned(revision) => self.compaction_planned(revision, out),
             io::Input::SnapshotOutOfSpace => self.reject_snapshot(out),
             io::Input::Requests(requests) => {
                 for (id, request) in requests {
@@ -374,7 +378,10 @@ impl Replica {
                 self.consensus(raft::Input::Wake, out);
             }
             io::Input::Applied { applied, durable } => self.applied(applied, durable, out),
-            io::Input::Restored { index, leases, hash, revision, alarms, members, level, restores, .. } => {
+            io::Input::Restored {
+                index, leases, hash, revision, alarms, members, level, restores, footprint, ..
+            } => {
+                self.footprint_changed(footprint);
                 self.restores.applied(now, restores);
                 self.space.snapshot_installed();
                 self.revision = revision;
@@ -466,7 +473,7 @@ impl Replica {
             self.level.deadline(),
             self.publication.deadline(),
             self.bump_deadline(),
-            self.compactor.deadline(),
+            self.compactor_deadline(),
             self.restore_deadline(),
             self.exclusion_deadline(),
             self.removal_deadline(),
@@ -600,6 +607,7 @@ impl Replica {
             PeerMessage::Poll(message) => self.on_poll_message(from, message, out),
             PeerMessage::Priority(message) => self.on_priority_message(from, message),
             PeerMessage::Choked { streak } => self.on_choked(from, streak),
+            PeerMessage::History(message) => self.on_history_message(from, message, out),
             PeerMessage::CallsFail => self.on_calls_fail(from),
             PeerMessage::Throughput { bytes_per_second } => self.on_throughput(from, bytes_per_second),
             PeerMessage::RebuildForRoom { alarm, is_withdrawn } => self.on_rebuild_notice(alarm, is_withdrawn),
@@ -714,6 +722,7 @@ impl Replica {
         assert!(applied.index >= self.applied, "applied {} after {}", applied.index, self.applied);
         self.applied = applied.index;
         self.revision = applied.revision;
+        self.footprint_changed(applied.footprint);
         for (provenance, result) in applied.results {
             match (self.proposals.applied(provenance), result) {
                 (Some(id), Ok(OperationResult::V3(Outcome::Members(members)))) => {

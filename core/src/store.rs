@@ -35,6 +35,7 @@ mod dedup;
 mod downgrade;
 mod etcd_entry;
 mod export;
+mod footprint;
 mod hash;
 mod hash_kv;
 mod history;
@@ -47,6 +48,7 @@ mod load;
 mod members;
 mod memory;
 mod operation;
+mod overrides;
 mod prefix_quota;
 mod quota;
 mod range;
@@ -83,6 +85,7 @@ use crate::{Blob, BootId, FeatureLevel, LeaseId, LogIndex, NodeId, Revision, Ter
 
 pub use export::ChangeWindow;
 pub use export::{Change, ChangeSize};
+pub use footprint::Footprint;
 pub use import::{History, Import, ImportError, Imported, import};
 pub use prefix_quota::{GroupSize, Growth};
 pub use restore::{Backup, batches};
@@ -213,11 +216,14 @@ pub struct View {
     /// The compacted revision, or -1 before the first compaction. Never above `revision`.
     floor: Revision,
     logical_bytes: u64,
+    /// The part of `logical_bytes` that a compaction at `revision` would free.
+    history_bytes: u64,
     feature_level: FeatureLevel,
     v2: Arc<crate::v2::State>,
     archive: Arc<crate::archive::State>,
     quotas: Arc<crate::quota::Rules>,
     restore: Arc<crate::restore::State>,
+    overrides: crate::overrides::Overrides,
     state_hash: StateHash,
     /// Set if the view [lacks its keys and leases](View::is_unloaded), to the memory that they still take in the store.
     unloaded_bytes: Option<u64>,
@@ -289,11 +295,13 @@ impl Store {
             revision: Revision(1),
             floor: Revision(-1),
             logical_bytes: 0,
+            history_bytes: 0,
             feature_level: FeatureLevel(0),
             v2: Arc::default(),
             archive: Arc::default(),
             quotas: Arc::default(),
             restore: Arc::default(),
+            overrides: crate::overrides::Overrides::default(),
             state_hash: StateHash::NotStarted,
             unloaded_bytes: None,
         };
@@ -415,6 +423,7 @@ impl Store {
     /// Updates [`View::logical_bytes`] after keys or leases have changed.
     fn update_logical_bytes(&mut self) {
         self.view.logical_bytes = self.logical_size.kept() + self.view.leases.bytes() + self.view.v2.bytes();
+        self.view.history_bytes = self.logical_size.history();
     }
 
     /// Asserts, in O(1), the invariants that hold after every batch.

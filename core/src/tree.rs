@@ -97,6 +97,8 @@ pub(crate) struct TreeOf<L> {
     root: Arc<Node<L>>,
     /// The sum of [`Node::bytes`] over all nodes.
     bytes: usize,
+    /// The number of items, whatever their weights.
+    entries: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -139,12 +141,17 @@ impl<L: Items> Default for TreeOf<L> {
 
 impl<L: Items> TreeOf<L> {
     fn with_root(root: Arc<Node<L>>) -> Self {
-        Self { bytes: root.subtree_bytes(), root }
+        Self { bytes: root.subtree_bytes(), entries: root.subtree_entries(), root }
     }
 
     /// Returns the memory of the nodes, without any memory that the items point to.
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.bytes as u64
+    }
+
+    /// Returns the number of items, whatever their weights.
+    pub(crate) fn entries(&self) -> u64 {
+        self.entries
     }
 
     /// The item under `key`.
@@ -167,6 +174,7 @@ impl<L: Items> TreeOf<L> {
     pub(crate) fn insert(&mut self, key: &[u8], item: L::Item) -> Option<L::Item> {
         let root = Arc::make_mut(&mut self.root);
         let (old, split) = insert(root, key, item, &mut self.bytes);
+        self.entries += u64::from(old.is_none());
         if let Some(Split { key, right }) = split {
             let left = core::mem::replace(root, Node::Leaf(Leaf { keys: Keys::default(), items: L::default() }));
             let mut keys = Keys::default();
@@ -181,6 +189,7 @@ impl<L: Items> TreeOf<L> {
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<L::Item> {
         self.get(key)?; // Avoid copying nodes if the key is absent.
         let removed = remove(Arc::make_mut(&mut self.root), key, &mut self.bytes);
+        self.entries -= 1;
         loop {
             match &*self.root {
                 Node::Inner(inner) if inner.children.len() == 1 => {
@@ -253,6 +262,7 @@ impl<L: Items> TreeOf<L> {
         }
         self.root.check_summaries();
         assert_eq!(self.bytes, self.root.subtree_bytes(), "the size of the tree is that of its nodes");
+        assert_eq!(self.entries, self.root.subtree_entries(), "the tree counts its items");
     }
 }
 
@@ -450,6 +460,11 @@ impl<L: Items> Node<L> {
     fn subtree_bytes(&self) -> usize {
         let Self::Inner(inner) = self else { return self.bytes() };
         self.bytes() + inner.children.iter().map(|child| child.node.subtree_bytes()).sum::<usize>()
+    }
+
+    fn subtree_entries(&self) -> u64 {
+        let Self::Inner(inner) = self else { return self.width() as u64 };
+        inner.children.iter().map(|child| child.node.subtree_entries()).sum()
     }
 
     fn width(&self) -> usize {

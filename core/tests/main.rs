@@ -15,6 +15,7 @@ mod replica_eviction;
 mod replica_exclusion;
 mod replica_failover;
 mod replica_feature_level;
+mod replica_history;
 mod replica_keep_alive;
 mod replica_lag;
 mod replica_members;

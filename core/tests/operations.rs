@@ -12,8 +12,8 @@ use quorate_core::request::PutRequest;
 use quorate_core::rows::MemRows;
 use quorate_core::store::{ReplyLimits, StateHash, Store};
 use quorate_core::{
-    Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Revision, Term, archive, bump, quota,
-    restore, v2,
+    Blob, BootId, Incarnation, Instant, LeaseId, LogIndex, NodeId, RequestId, Revision, Term, archive, bump, overrides,
+    quota, restore, v2,
 };
 
 use crate::entries::entry;
@@ -76,6 +76,15 @@ fn proposals_keep_their_bytes() {
             OWN,
             bump::Command { bump: bump::Bump::ToClock(4), only_at: Some(Revision(3)) }.into(),
             "01 010203 12 0104 0106 00",
+        ),
+        (
+            OWN,
+            overrides::Command {
+                quota: overrides::Change::Set(overrides::Quota::Bytes(4.try_into().unwrap())),
+                retention: overrides::Change::Unset,
+            }
+            .into(),
+            "01 010203 13 010104 02 00",
         ),
         (OWN, revoke(), "01 010203 0502 00"),
         (OWN, TICK.into(), "01 010203 00 00 06 01010005060e 00 000000 00"),

@@ -61,7 +61,7 @@ impl Scene {
             replaceable_bytes,
             ..Measurement::default()
         };
-        let index = IndexUsage { bytes: bytes("index", 10), limit_bytes: bytes("limit", 64), is_compacting: false };
+        let index = IndexUsage { bytes: bytes("index", 10), limit_bytes: bytes("limit", 64), ..IndexUsage::default() };
         self.cluster.step(id, Input::DiskMeasured(disk));
         self.cluster.step(id, Input::IndexMeasured(index));
     }

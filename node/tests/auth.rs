@@ -10,6 +10,7 @@ use quorate_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_api::etcdserverpb::watch_client::WatchClient;
 use quorate_api::quorate::archive::v1::{ArchivePolicyRequest, EndEncryptionRequest};
+use quorate_api::quorate::overrides::v1::{SetOverridesRequest, set_overrides_request};
 use quorate_api::quorate::quota::v1::{ListQuotasRequest, RemoveQuotaRequest, SetQuotaRequest};
 use quorate_api::quorate::restore::v1::{
     AbortRestoreRequest, BeginRestoreRequest, CheckRestoreRequest, CommitRestoreRequest, PauseRestoreRequest,
@@ -244,6 +245,7 @@ fn table() -> Vec<Row> {
         row(ArchivePolicyRequest {}, ANY_USER),
         row(EndEncryptionRequest {}, ROOT),
         row(SetQuotaRequest { prefix: "q".into(), each: false, limit_bytes: 1 }, ROOT),
+        row(SetOverridesRequest { quota: Some(set_overrides_request::Quota::QuotaBytes(1 << 30)), ..Default::default() }, ROOT),
         row(ListQuotasRequest {}, ROOT),
         row(RemoveQuotaRequest { prefix: "q".into(), each: false }, ROOT),
         row(UsageRequest::default(), ROOT),

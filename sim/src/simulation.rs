@@ -94,6 +94,10 @@ impl World {
             Knob::SentByteWeight.set(disks.byte_weight());
         }
         setup.thresholds.iter().for_each(|(knob, value)| knob.set(*value));
+        if !setup.uses_reference() {
+            // Only the reference tells the clients' history about the compactions that members propose.
+            Knob::RecentHistoryMicros.set(u32::MAX);
+        }
         let mut world = Self::new(Arc::new(setup), recording);
         world.oracles.suspicions.tolerance =
             if world.env.setup.skips_fsync() { Tolerance::Internals } else { Tolerance::Suspicions };

@@ -13,6 +13,8 @@ use quorate_api::quorate::archive::v1::policy_client::PolicyClient;
 use quorate_api::quorate::archive::v1::{
     ArchivePolicyRequest, ArchivePolicyResponse, EndEncryptionRequest, EndEncryptionResponse, JobRequest, JobResponse,
 };
+use quorate_api::quorate::overrides::v1::overrides_client::OverridesClient;
+use quorate_api::quorate::overrides::v1::{SetOverridesRequest, SetOverridesResponse};
 use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
 use quorate_api::quorate::quota::v1::{
     ListQuotasRequest, ListQuotasResponse, RemoveQuotaRequest, RemoveQuotaResponse, SetQuotaRequest, SetQuotaResponse,
@@ -163,6 +165,8 @@ calls! {
     remove_quota(RemoveQuotaRequest) -> RemoveQuotaResponse = QuotasClient;
     /// Lists the prefix quotas with their usage.
     list_quotas(ListQuotasRequest) -> ListQuotasResponse = QuotasClient;
+    /// Changes the settings that override flags.
+    set_overrides(SetOverridesRequest) -> SetOverridesResponse = OverridesClient;
     /// Returns the archive's replicated settings.
     archive_policy(ArchivePolicyRequest) -> ArchivePolicyResponse = PolicyClient;
     /// Stops encrypting the archive.

@@ -555,6 +555,22 @@ const COMMANDS: &[Command] = &[
         .formats(&[Simple])
         .bytes_from(0)
         .of(OWN),
+    command(Cluster, "config set", |c| config::set::set(c).boxed())
+        .destructive()
+        .about("Changes the quota or the retention on all members, without a restart")
+        .usage("[options] <name>=<value>...")
+        .example("config set quota-backend-bytes=8GiB auto-compaction-retention=1h")
+        .flags(config::set::FLAGS)
+        .formats(&[Simple])
+        .of(OWN),
+    command(Cluster, "config unset", |c| config::set::unset(c).boxed())
+        .destructive()
+        .about("Returns the quota or the retention to the members' flags")
+        .usage("[options] <name>...")
+        .example("config unset quota-backend-bytes")
+        .flags(config::set::FLAGS)
+        .formats(&[Simple])
+        .of(OWN),
     command(Cluster, "reclaim", |c| reclaim::reclaim(c).boxed())
         .strict_values()
         .destructive()
@@ -684,6 +700,7 @@ const GROUPS: &[Group] = &[
     Group { name: "auth", about: "Enables and disables authentication", flags: &[] },
     Group { name: "cert", about: "Creates, renews and inspects TLS certificates", flags: &[] },
     Group { name: "check", about: "Runs load tests against the cluster", flags: &[] },
+    Group { name: "config", about: "Shows and changes the settings of the members", flags: &[] },
     Group { name: "context", about: "Saves and switches between the connection settings of clusters", flags: &[] },
     Group { name: "downgrade", about: "Manages cluster downgrades", flags: &[] },
     Group { name: "endpoint", about: "Queries each endpoint individually", flags: endpoint::CLUSTER_FLAGS },

@@ -265,8 +265,9 @@ async fn of_no_space(context: &Context) -> String {
         return format!("The cluster {}. Run \"{name} doctor\" to check the members.", cause.problem);
     }
     format!(
-        "The storage quota is exhausted. To free space, run these commands in order: {}. \"{name} reclaim\" \
-         performs the steps after del. To see which keys use the space, run \"{name} usage\".",
+        "The storage quota is exhausted. To raise it, run \"{name} config set quota-backend-bytes=SIZE\". To free \
+         space, run these commands in order: {}. \"{name} reclaim\" performs the steps after del. To see which keys use \
+         the space, run \"{name} usage\".",
         free_space(status.header.map(|header| header.revision))
     )
 }

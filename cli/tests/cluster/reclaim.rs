@@ -73,7 +73,7 @@ async fn live_data_is_named_and_kept() {
     let ctl = |line: &str, code| check(&server.endpoint, line, code);
     fill(&server.endpoint, |number| format!("/jobs/{number}"));
     let output = ctl("reclaim", 1);
-    let expected = "Error: too little space was freed: default uses 901 kB, and its --quota-backend-bytes is 1.0 MB. \
+    let expected = "Error: too little space was freed: default uses 901 kB, and its quota is 1.0 MB. \
                     Largest prefixes, with history: /jobs/ (901 kB).";
     assert!(output.contains(expected), "{output}");
     assert!(ctl("get /jobs/ --prefix --count-only -w fields", 0).contains("\"Count\" : 9"));

@@ -17,7 +17,7 @@ use crate::blob::Source;
 use crate::command::{Command, Origin};
 use crate::entry::{Entry, Payload};
 use crate::format::codec;
-use crate::{Blob, LeaseId, archive, bump, quota, restore, v2};
+use crate::{Blob, LeaseId, archive, bump, overrides, quota, restore, v2};
 
 const PUT: u8 = 0;
 const LEASE_GRANT: u8 = 4;
@@ -31,6 +31,7 @@ const ARCHIVE: u8 = 15;
 const QUOTA: u8 = 16;
 const RESTORE: u8 = 17;
 const BUMP: u8 = 18;
+const OVERRIDE: u8 = 19;
 /// The tags of [`restore::Command::Commit`] and of the variant after it, which follow [`RESTORE`].
 const RESTORE_COMMIT: u8 = 2;
 const RESTORE_END: u8 = 3;
@@ -50,6 +51,7 @@ impl Encode for Operation {
             Self::Quota(command) => (QUOTA, command).encode(encoder),
             Self::Restore(command) => (RESTORE, command).encode(encoder),
             Self::Bump(command) => (BUMP, command).encode(encoder),
+            Self::Override(command) => (OVERRIDE, command).encode(encoder),
         }
     }
 }
@@ -63,6 +65,7 @@ impl Decode<Source> for Operation {
             QUOTA => <(u8, quota::Command)>::decode(decoder).map(|(_, command)| command.into()),
             RESTORE => <(u8, restore::Command)>::decode(decoder).map(|(_, command)| command.into()),
             BUMP => <(u8, bump::Command)>::decode(decoder).map(|(_, command)| command.into()),
+            OVERRIDE => <(u8, overrides::Command)>::decode(decoder).map(|(_, command)| command.into()),
             _ => Err(DecodeError::Other("unknown operation")),
         }
     }

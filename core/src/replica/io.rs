@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 #[cfg(doc)]
 use super::Replica;
-use super::{PeerMessage, RevisionAges, SnapshotId, TransferReport};
+use super::{Discard, PeerMessage, RevisionAges, SnapshotId, TransferReport};
 use crate::auth::Author;
 use crate::entry::{Entry, Record};
 use crate::error::Error;
@@ -13,7 +13,7 @@ use crate::operation::{Operation, OperationResult};
 use crate::raft::eviction::LogRead;
 use crate::request::Alarm;
 use crate::store::io::Applied;
-use crate::store::{LeaseRecord, Members, StateHash};
+use crate::store::{Footprint, LeaseRecord, Members, StateHash};
 use crate::{Blob, FeatureLevel, Generation, LeaseId, LogIndex, NodeId, RequestId, Revision, Term, Ttl, WriteId, raft};
 
 /// A client request that involves consensus.
@@ -121,6 +121,8 @@ pub enum Input {
         alarms: Vec<Alarm>,
         /// [`Applied::alarmed_bytes`] in the snapshot.
         alarmed_bytes: Option<u64>,
+        /// The snapshot's footprint.
+        footprint: Footprint,
         /// The member records in the snapshot.
         members: Arc<Members>,
         /// The cluster's feature level in the snapshot.
@@ -165,6 +167,8 @@ pub enum Input {
     IndexMeasured(super::space::IndexUsage),
     /// The log may now keep this many bytes of committed entries in memory.
     LogMemoryChanged(u64),
+    /// The applier has found the revision that [`Output::PlanCompaction`] asked for.
+    CompactionPlanned(Revision),
     /// The disk had no space for the chunk of an [`Output::WriteSnapshot`].
     SnapshotOutOfSpace,
     /// The client of this command has cancelled its call. The command is not submitted to another leader, but may still
@@ -267,6 +271,16 @@ pub enum Output {
         /// The majority's state hash.
         theirs: u64,
     },
+    /// Call [`Store::plan_compaction`](crate::store::Store::plan_compaction). If it returns a revision, report
+    /// [`Input::CompactionPlanned`].
+    PlanCompaction {
+        /// The history that may remain.
+        kept_bytes: u64,
+        /// The highest revision at which the store may be compacted.
+        newest: Revision,
+    },
+    /// This leader has proposed a compaction in order to make room.
+    Discarding(Discard),
     /// Save these ages for [`Replica::with_ages`] at the next start. Losing them only delays automatic compaction.
     SaveAges(RevisionAges),
     /// A snapshot has replaced the diverged or lost state, so this member serves clients again.

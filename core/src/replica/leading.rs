@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use super::Replica;
 use super::bottleneck::{Bottleneck, Workload};
+use super::compactor::HistoryReports;
 use super::deferred::Deferred;
 use super::exclusion::Exclusions;
 use super::io::Output;
@@ -29,6 +30,7 @@ pub(super) struct Leading {
     pub(super) exclusions: Exclusions,
     pub(super) volunteers: Volunteers,
     pub(super) reports: Reports,
+    pub(super) history_reports: HistoryReports,
     /// The outgoing snapshot transfers, keyed by the receiving follower.
     pub(super) senders: BTreeMap<NodeId, SnapshotSender>,
 }
@@ -37,7 +39,7 @@ crate::at_rest! {
     Leading {
         temporary: bottleneck, senders;
         parts: deferred, unsynced, keep_alives, lease_log, exclusions, reports;
-        lasting: workload, volunteers;
+        lasting: workload, volunteers, history_reports;
     }
 }
 

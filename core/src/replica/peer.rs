@@ -146,6 +146,8 @@ pub enum PeerMessage {
     },
     /// Tells the leader that calls of the sender's clients have failed, although the sender's own log and applier keep up.
     CallsFail,
+    /// Helps the leader to decide how much history the cluster keeps.
+    History(super::HistoryMessage),
 }
 
 impl PeerMessage {

@@ -95,6 +95,7 @@ layout! {
     Long(11) => Throughput { bytes_per_second },
     Long(12) => RebuildForRoom { alarm, is_withdrawn },
     Long(13) => CallsFail,
+    Long(14) => History(message),
 }
 
 impl PeerMessage {

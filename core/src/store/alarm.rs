@@ -2,7 +2,8 @@
 //! active alarms after any entry.
 //!
 //! - **NOSPACE** is raised by a member when a write would exceed its quota. Every member then rejects puts, txns that
-//!   contain a put, lease grants, and v2 commands that add data.
+//!   contain a put, lease grants, and v2 commands that add data. It still accepts
+//!   [the record of a compaction](crate::compaction_record).
 //! - **CORRUPT** is raised when members' states differ and no majority agrees, or when a member's state is damaged and
 //!   the other members do not form a quorum. Every member then rejects all changes to keys and leases, and leases do
 //!   not expire.
@@ -28,7 +29,7 @@ use crate::error::Error;
 use crate::format::codec;
 use crate::operation::Operation;
 use crate::request::{Alarm, AlarmKind, RequestOp, TxnRequest};
-use crate::{Blob, Incarnation, NodeId};
+use crate::{Blob, Incarnation, NodeId, compaction_record};
 
 impl View {
     /// Returns the active alarms, ordered by kind and then by member.
@@ -70,10 +71,16 @@ impl View {
         if changes && self.is_alarmed(AlarmKind::Corrupt) {
             return Err(Error::Corrupt);
         }
-        if grows && self.is_alarmed(AlarmKind::NoSpace) {
+        if grows && self.is_alarmed(AlarmKind::NoSpace) && self.compaction_record(operation).is_none() {
             return Err(Error::NoSpace);
         }
         Ok(())
+    }
+
+    /// Returns the key if `operation` only writes [the record of a compaction](compaction_record), and NOSPACE lets it pass.
+    #[must_use]
+    pub fn compaction_record<'a>(&self, operation: &'a Operation) -> Option<&'a [u8]> {
+        compaction_record::key_written_by(operation).filter(|_| self.feature_level >= compaction_record::LEVEL)
     }
 }
 
@@ -144,6 +151,13 @@ impl Builder<'_> {
             self.alarms_changed = true;
         }
         alloc::vec![alarm]
+    }
+
+    /// Clears all NOSPACE alarms.
+    pub(super) fn clear_space_alarms(&mut self) {
+        for alarm in Vec::from_iter(self.store.view.alarms().filter(|alarm| alarm.kind == AlarmKind::NoSpace)) {
+            self.clear_alarm(alarm);
+        }
     }
 
     /// Clears exactly `alarm`. In particular, an operator who clears CORRUPT does not clear an alarm that excludes a

@@ -135,6 +135,7 @@ pub(super) fn apply(store: &mut Store, entries: &[Entry], rows: &dyn Rows) -> Ba
         leases_expired,
         alarms: alarms_changed.then(|| store.view.alarms().collect()),
         alarmed_bytes: store.alarmed_bytes(),
+        footprint: store.view.footprint(),
         members: members_changed.then(|| store.members()),
         level: store.view.feature_level,
         restores: store.view.restore_summary(),

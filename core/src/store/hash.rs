@@ -81,6 +81,7 @@ pub(super) enum Effect {
     Quota,
     Restore,
     Bump,
+    Overrides,
 }
 
 impl StateHasher {

@@ -413,6 +413,12 @@ impl Index {
         self.keys.memory_bytes() + self.replaced.memory_bytes()
     }
 
+    /// Estimates the memory of the replaced revisions and the deleted keys.
+    pub(super) fn history_memory_bytes(&self) -> u64 {
+        let entries = self.keys.entries();
+        self.replaced.memory_bytes() + self.keys.memory_bytes() / entries.max(1) * (entries - self.len())
+    }
+
     /// Returns the memory of the keys and their newest revisions.
     pub(super) fn key_memory_bytes(&self) -> u64 {
         self.keys.memory_bytes()

@@ -58,6 +58,8 @@ pub struct Applied {
     pub alarms: Option<Vec<Alarm>>,
     /// [`View::alarmed_bytes`](super::View::alarmed_bytes) of this member after the batch.
     pub alarmed_bytes: Option<u64>,
+    /// The store's footprint after the batch.
+    pub footprint: super::Footprint,
     /// The membership after the batch, if the batch changed it.
     pub members: Option<Arc<Members>>,
     /// The cluster's feature level after the batch.

@@ -100,6 +100,9 @@ fn load_rows(
     if let Some(row) = rows.get(&rows::archive()) {
         store.view.archive = Arc::new(decode("the archive's settings", &row)?);
     }
+    if let Some(row) = rows.get(&rows::overrides()) {
+        store.view.overrides = decode("the settings that override flags", &row)?;
+    }
     store.view.quotas = Arc::new(quotas(rows)?);
     if let Some(row) = rows.get(&rows::restore()) {
         store.view.restore = Arc::new(decode("the state of the restores", &row)?);

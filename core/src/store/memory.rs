@@ -6,13 +6,22 @@ use super::lease::Leases;
 use super::{Store, View};
 use crate::LeaseId;
 
+/// Returns the memory that `bytes` take, because the allocator rounds sizes up.
+fn allocated(bytes: u64) -> u64 {
+    bytes + bytes / 8
+}
+
 impl View {
     /// Estimates the memory of the key index, the leases and the v2 data, in O(log n).
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
-        let bytes = self.key_and_lease_bytes() + self.v2.memory_bytes();
-        // The allocator rounds sizes up.
-        bytes + bytes / 8
+        allocated(self.key_and_lease_bytes() + self.v2.memory_bytes())
+    }
+
+    /// Estimates the part of [`View::index_bytes`] that holds replaced revisions and deleted keys.
+    #[must_use]
+    pub fn index_history_bytes(&self) -> u64 {
+        allocated(self.index.history_memory_bytes())
     }
 
     /// Estimates the disk space for the records of a delete of all keys. Compressed tables store neighbouring keys in about as

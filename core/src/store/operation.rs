@@ -17,7 +17,7 @@ impl Operation {
             Self::V3(command) => Need::Command(command),
             // The v2 API has its own users. As in etcd, the member that receives a request checks their permissions.
             Self::V2(_) => Need::Nothing,
-            Self::Archive(_) | Self::Quota(_) | Self::Restore(_) | Self::Bump(_) => Need::Root,
+            Self::Archive(_) | Self::Quota(_) | Self::Restore(_) | Self::Bump(_) | Self::Override(_) => Need::Root,
         }
     }
 
@@ -36,7 +36,7 @@ impl Operation {
         match self {
             Self::V3(Command::Auth(_)) | Self::V2(_) | Self::Quota(_) => true,
             Self::V3(command) => v3_impact(command).changes,
-            Self::Archive(_) | Self::Restore(_) | Self::Bump(_) => false,
+            Self::Archive(_) | Self::Restore(_) | Self::Bump(_) | Self::Override(_) => false,
         }
     }
 
@@ -48,7 +48,9 @@ impl Operation {
                 changes: matches!(**command, v2::Command::Write(_) | v2::Command::Tick(_)),
                 grows: command.cost() > 0,
             },
-            Self::Archive(_) | Self::Quota(_) | Self::Bump(_) => Impact { changes: false, grows: false },
+            Self::Archive(_) | Self::Quota(_) | Self::Bump(_) | Self::Override(_) => {
+                Impact { changes: false, grows: false }
+            }
             // A restore replaces the data, so it may end NOSPACE. Each member checks its own room.
             Self::Restore(command) => {
                 use restore::Command::{Begin, Check, Commit, Pause, Stage};
@@ -117,6 +119,10 @@ impl Builder<'_> {
             Operation::Restore(command) => Ok(OperationResult::Restore(self.restore_command(*command, index).into())),
             Operation::Bump(command) => {
                 self.bump_command(*command);
+                Ok(OperationResult::V3(Outcome::Done))
+            }
+            Operation::Override(command) => {
+                self.override_command(*command);
                 Ok(OperationResult::V3(Outcome::Done))
             }
         }

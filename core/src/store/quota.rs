@@ -47,6 +47,11 @@ impl LogicalSize {
         self.written - self.freed
     }
 
+    /// Returns the part of [`LogicalSize::kept`] that a compaction at the current revision would free.
+    pub(super) fn history(&self) -> u64 {
+        self.removable() - self.freed
+    }
+
     /// Whether the counts are consistent with each other.
     pub(super) fn is_consistent(&self) -> bool {
         let removable = self.superseded.checked_add(self.tombstones);

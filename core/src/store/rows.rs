@@ -18,6 +18,7 @@
 //! | `0c` `03` | the [settings of the continuous backup](crate::archive::State) |
 //! | `0c` `04` | the [rules of the prefix quotas](crate::quota::Rules) |
 //! | `0c` `05` | the [state of the restores](crate::restore::State) |
+//! | `0c` `06` | the [settings that override flags](crate::overrides::Overrides) |
 //! | `0d`, `0e` | the data of the [v2 API](crate::v2) |
 //! | `10` main sub | a [`Record`]: a put or delete of one key, without the value |
 //! | `20` key main sub | the value of a put, if its key fits in a row key |
@@ -68,6 +69,8 @@ const ARCHIVE: u8 = 0x03;
 const QUOTAS: u8 = 0x04;
 /// The second byte of the row key of the restores' state, after [`CLUSTER`].
 const RESTORE: u8 = 0x05;
+/// The second byte of the row key of the settings that override flags, after [`CLUSTER`].
+const OVERRIDES: u8 = 0x06;
 
 /// A separate set of records and values. Each online restore fills a new bank, while clients still use the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -327,6 +330,10 @@ pub(super) fn quotas() -> Blob {
 
 pub(super) fn restore() -> Blob {
     Blob(Bytes::from_static(&[CLUSTER, RESTORE]))
+}
+
+pub(super) fn overrides() -> Blob {
+    Blob(Bytes::from_static(&[CLUSTER, OVERRIDES]))
 }
 
 pub(super) fn items(bank: Bank, sequence: u64) -> Blob {
@@ -608,6 +615,7 @@ mod tests {
             (value(Bank(7), &vec![b'x'; 65_516], Revision(258), 3), "40 00000007 21 0000000000000102 00000003"),
             (items(Bank(7), 9), "40 00000007 01 0000000000000009"),
             (restore(), "0c 05"),
+            (overrides(), "0c 06"),
             (value(Bank::FIRST, b"a\0b", Revision(258), 3), "20 61 00ff 62 0000 0000000000000102 00000003"),
             (value(Bank::FIRST, &vec![b'x'; 65_521], Revision(258), 3), "21 0000000000000102 00000003"),
         ];

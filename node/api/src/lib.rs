@@ -58,6 +58,12 @@ pub mod quorate {
         }
     }
 
+    pub mod overrides {
+        pub mod v1 {
+            include!("generated/quorate.overrides.v1.rs");
+        }
+    }
+
     pub mod peer {
         pub mod v1 {
             include!("generated/quorate.peer.v1.rs");

@@ -19,7 +19,7 @@ image:
   # The names of Secrets with credentials for the registry.
   pullSecrets: []
 
-# More flags for the server, such as --auto-compaction-retention=1h.
+# More flags for the server, such as --max-txn-ops=1024.
 extraArgs: []
 
 tls:

@@ -61,7 +61,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its storage quota"
-          description: "Compact, or raise --quota-backend-bytes."
+          description: "Delete keys and compact, or raise the quota with quoratectl config set."
 
       - alert: QuoratePrefixQuotaNearlyUsed
         expr: max by (job, each, prefix) (quorate_prefix_quota_used_ratio) > 0.8

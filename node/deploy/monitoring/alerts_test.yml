@@ -342,7 +342,7 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
               summary: "a of quorate has used 90% of its storage quota"
-              description: "Compact, or raise --quota-backend-bytes."
+              description: "Delete keys and compact, or raise the quota with quoratectl config set."
 
   # QuoratePrefixQuotaNearlyUsed
   - interval: 1m

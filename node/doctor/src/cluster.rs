@@ -23,6 +23,8 @@ const SLOW_SYNC_SECONDS: f64 = 0.1;
 const QUOTA_PERCENT: i64 = 80;
 /// The advice for a store that is full or nearly full.
 const FREE_SPACE: &str = "del unneeded keys, and run reclaim";
+/// The advice for a store that needs all its data.
+const RAISE_QUOTA: &str = "raise the quota with config set quota-backend-bytes=SIZE";
 
 /// The record of each member, by cluster ID and member ID.
 pub type Records = BTreeMap<(u64, u64), pb::Member>;
@@ -296,7 +298,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             "NOSPACE" if cluster.answers().filter_map(quota_percent).max().is_some_and(|it| it < QUOTA_PERCENT) => {
                 format!("the store is below its quota, so run alarm disarm. If the alarm returns: {FREE_SPACE}")
             }
-            "NOSPACE" => FREE_SPACE.to_owned(),
+            "NOSPACE" => format!("{RAISE_QUOTA}, or {FREE_SPACE}"),
             _ => format!("{}: see {}", corruption_advice(*id, voters), runbook::CORRUPT_ALARM),
         };
         add(&subject, kind::ALARM, format!("the {alarm} alarm is active"), &advice);
@@ -320,7 +322,7 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
         }
         if let Some(percent) = quota_percent(answer).filter(|percent| *percent >= QUOTA_PERCENT) {
             let problem = format!("has used {percent}% of its storage quota");
-            add(member, kind::QUOTA, problem, &format!("raise --quota-backend-bytes, or {FREE_SPACE}"));
+            add(member, kind::QUOTA, problem, &format!("{RAISE_QUOTA}, or {FREE_SPACE}"));
         }
         match answer.certificate_days {
             Some(days) if days < 0 => {

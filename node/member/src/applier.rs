@@ -23,7 +23,7 @@ use quorate_core::replica::{self, SnapshotId};
 use quorate_core::rows::Rows;
 use quorate_core::store::{self, Event, LeaseRecord, Members, RevisionEvents, SessionChange, Store, TooNew, View};
 use quorate_core::watch::{self, WatchHub};
-use quorate_core::{Blob, BootId, FeatureLevel, Generation, Instant, LogIndex, NodeId, Term};
+use quorate_core::{Blob, BootId, FeatureLevel, Generation, Instant, LogIndex, NodeId, Revision, Term};
 
 pub use self::read::HistoryRead;
 pub(crate) use self::read::read_chunk;
@@ -120,6 +120,13 @@ pub enum Input {
     },
     /// See [`replica::io::Output::AbandonSnapshot`].
     AbandonSnapshot(SnapshotId),
+    /// See [`replica::io::Output::PlanCompaction`].
+    PlanCompaction {
+        /// The history that may remain.
+        kept_bytes: u64,
+        /// The highest revision at which the store may be compacted.
+        newest: Revision,
+    },
     /// An input to the watch hub.
     Watch(watch::Input),
     /// The past events that a [`HistoryRead`] has found for the watch hub.
@@ -512,6 +519,10 @@ impl<B: Backends> Applier<B> {
                     self.write_snapshot(snapshot, sequence, &rows, last, effects)?;
                 }
                 Input::AbandonSnapshot(snapshot) => self.abandon_snapshot(snapshot)?,
+                Input::PlanCompaction { kept_bytes, newest } => {
+                    let revision = self.store.plan_compaction(&self.published.rows, kept_bytes, newest);
+                    effects.driver.extend(revision.map(replica::io::Input::CompactionPlanned));
+                }
                 Input::Watch(input) => self.watch_before(now, input, inputs.front(), effects),
                 Input::EventsRead { result, unserved } => {
                     self.hub.leave_out(unserved, &mut self.hub_outputs);
@@ -670,6 +681,7 @@ impl<B: Backends> Applier<B> {
             revision,
             alarms: self.published.view.alarms().collect(),
             alarmed_bytes: self.store.alarmed_bytes(),
+            footprint: self.published.view.footprint(),
             members: self.store.members(),
             level: self.store.feature_level(),
             restores: self.published.view.restore_summary(),

@@ -415,7 +415,7 @@ fn recover<S: Storage>(
         // The later revisions may be lost, and without a bump new writes get their numbers.
         ages.samples.retain(|(revision, _)| *revision <= view.revision());
     }
-    let replica = replica.with_ages(ages);
+    let replica = replica.with_ages(ages).with_footprint(view.footprint());
     let replica = if is_state_lost { replica.without_state() } else { replica };
     let replica = if options.begins_with_majority { replica.beginning_with_majority() } else { replica };
     removed_peers.extend(replica.removed_peers());

@@ -69,8 +69,8 @@ impl Driver {
     /// Makes the member clear the NOSPACE alarm that its quota has raised, once there is room. `view` is the state with which
     /// it starts.
     #[must_use]
-    pub fn with_quota(self, quota_bytes: Option<u64>, view: &View) -> Self {
-        Self { quota_alarm: Some(QuotaAlarm::new(&self.replica, quota_bytes, view)), ..self }
+    pub fn with_quota(self, view: &View) -> Self {
+        Self { quota_alarm: Some(QuotaAlarm::new(&self.replica, view)), ..self }
     }
 
     /// [`quorate_core::raft::Raft::reseed`]
@@ -152,7 +152,7 @@ impl Driver {
             self.requests.push((RequestId(START_READ.0 + self.start_reads), Request::ReadIndex));
             self.start_reads += 1;
         }
-        self.requests.extend(self.quota_alarm.as_mut().and_then(|alarm| alarm.next_request(now)));
+        self.requests.extend(self.quota_alarm.as_mut().and_then(|alarm| alarm.next_request(now, &self.replica)));
         if !self.requests.is_empty() {
             let requests = std::mem::take(&mut self.requests);
             self.replica.handle(now, Input::Requests(requests), &mut self.outputs);

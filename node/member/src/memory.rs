@@ -61,7 +61,13 @@ impl Limits {
     /// Measures the index of `view`, for the replica.
     #[must_use]
     pub fn index_usage(self, view: &View) -> IndexUsage {
-        IndexUsage { bytes: view.index_bytes(), limit_bytes: self.index_bytes, is_compacting: view.is_compacting() }
+        IndexUsage {
+            bytes: view.index_bytes(),
+            limit_bytes: self.index_bytes,
+            is_compacting: view.is_compacting(),
+            history_bytes: view.index_history_bytes(),
+            logical_history_bytes: view.footprint().history_bytes,
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Clears the NOSPACE alarm that this member's quota has raised, once the store is well below that quota.
+//! Clears the NOSPACE alarm that this member's quota has raised, once the store has room again.
 //!
 //! Each member decides about its own alarm, because the members' quotas may differ. It obtains a read index first. Otherwise
 //! a member that replays old entries could clear a later alarm.
@@ -22,6 +22,11 @@ pub(crate) const FIRST_REQUEST: RequestId = RequestId(3 << 62);
 /// A failed attempt is retried after the same time.
 const HOLD_TIMEOUTS: u32 = 3;
 
+/// A store that stays near its quota has room again once it has gained one part in this many of the quota.
+const GAIN_PART: u64 = 128;
+/// A store with more room than this has not been too full for any request of the default size limit.
+const REQUEST_BYTES_MAX: u64 = 2 << 20;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Idle,
@@ -43,23 +48,24 @@ enum Step {
 #[derive(Debug)]
 pub(crate) struct QuotaAlarm {
     alarm: Alarm,
-    quota_bytes: u64,
     hold: Duration,
     /// See [`View::alarmed_bytes`].
     alarmed_bytes: Option<u64>,
+    /// The least room that this process has seen during the alarm, up to [`REQUEST_BYTES_MAX`].
+    least_room_bytes: u64,
     step: Step,
     requests: u64,
 }
 
 impl QuotaAlarm {
     /// `view` is the state with which `replica` starts.
-    pub(crate) fn new(replica: &Replica, quota_bytes: Option<u64>, view: &View) -> Self {
+    pub(crate) fn new(replica: &Replica, view: &View) -> Self {
         let member = replica.raft().identity().member;
         Self {
             alarm: Alarm { kind: AlarmKind::NoSpace, member },
-            quota_bytes: quota_bytes.unwrap_or(u64::MAX),
             hold: HOLD_TIMEOUTS * replica.config().raft.election_timeout,
             alarmed_bytes: view.alarmed_bytes(member),
+            least_room_bytes: REQUEST_BYTES_MAX,
             step: Step::Idle,
             requests: 0,
         }
@@ -83,8 +89,8 @@ impl QuotaAlarm {
     }
 
     /// Returns the request for consensus that is due, if any. Call it in every turn.
-    pub(crate) fn next_request(&mut self, now: Instant) -> Option<(RequestId, Request)> {
-        let has_room = self.alarmed_bytes.is_some_and(|bytes| bytes <= self.quota_bytes / 4 * 3);
+    pub(crate) fn next_request(&mut self, now: Instant, replica: &Replica) -> Option<(RequestId, Request)> {
+        let has_room = self.measure_room(replica);
         let request;
         (self.step, request) = match self.step {
             Step::Reading | Step::Clearing => return None,
@@ -99,6 +105,20 @@ impl QuotaAlarm {
         let request = request?;
         self.requests += 1;
         Some((RequestId(FIRST_REQUEST.0 + self.requests), request))
+    }
+
+    /// Returns whether the alarm is active although the store has room.
+    fn measure_room(&mut self, replica: &Replica) -> bool {
+        let Some(bytes) = self.alarmed_bytes else {
+            self.least_room_bytes = REQUEST_BYTES_MAX;
+            return false;
+        };
+        let quota_bytes = replica.quota_bytes().unwrap_or(u64::MAX);
+        let room_bytes = quota_bytes.saturating_sub(bytes);
+        self.least_room_bytes = self.least_room_bytes.min(room_bytes);
+        // The live data may never fall to three quarters. Most of the room beside it must then be free.
+        let has_gained = room_bytes > self.least_room_bytes + quota_bytes / GAIN_PART;
+        bytes <= quota_bytes / 4 * 3 || (has_gained && replica.footprint().history_bytes <= room_bytes)
     }
 
     /// Returns whether the latest request waits for its answer.

@@ -6,6 +6,7 @@ mod row;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::quorate::archive::v1 as archive;
+use quorate_api::quorate::overrides::v1 as overrides;
 use quorate_api::quorate::quota::v1 as quota;
 use quorate_api::quorate::restore::v1 as restore;
 use quorate_api::quorate::upgrade::v1 as upgrade;
@@ -145,6 +146,8 @@ rpcs! {
     SetQuota(quota::SetQuotaRequest) => WRITE.json(&["quorate/quota/set"]),
     RemoveQuota(quota::RemoveQuotaRequest) => WRITE.json(&["quorate/quota/remove"]),
     ListQuotas(quota::ListQuotasRequest) => READ.json(&["quorate/quota/list"]),
+
+    SetOverrides(overrides::SetOverridesRequest) => WRITE,
 
     // `READ` means that these calls may be repeated.
     BeginRestore(restore::BeginRestoreRequest) => READ,

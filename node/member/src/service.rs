@@ -16,6 +16,7 @@ pub mod io;
 pub mod kv;
 pub mod lease;
 pub mod maintenance;
+pub mod overrides;
 pub mod overrun;
 pub mod quota;
 mod range_stream;
@@ -73,7 +74,7 @@ pub struct Settings {
     pub responder: Responder,
     /// The limits on request size.
     pub limits: Limits,
-    /// The quota for the history in bytes, or `None` for no limit.
+    /// The quota according to the flags, or `None` for no limit. [`ServerState::quota_bytes`] returns the one in effect.
     pub quota_bytes: Option<u64>,
     /// How long a follower waits for its leader before it campaigns.
     pub election_timeout: Duration,
@@ -158,6 +159,12 @@ impl ServerState<'_> {
         self.view.logical_bytes().max(PAGE_BYTES)
     }
 
+    /// The limit for the logical size, or `None` for no limit.
+    #[must_use]
+    pub fn quota_bytes(&self) -> Option<u64> {
+        self.view.overrides().quota_bytes(self.settings.quota_bytes)
+    }
+
     /// Whether a v3 write of `cost` bytes would exceed the quota. The check uses the logical size, because it is the same
     /// on every member and shrinks immediately when history is compacted.
     pub(crate) fn is_beyond_quota(&self, cost: u64) -> bool {
@@ -179,7 +186,7 @@ impl ServerState<'_> {
     }
 
     fn exceeds_quota(&self, used: u64, cost: u64) -> bool {
-        let quota = self.settings.quota_bytes.unwrap_or(u64::MAX);
+        let quota = self.quota_bytes().unwrap_or(u64::MAX);
         cost > 0 && used.saturating_add(cost) >= quota
     }
 

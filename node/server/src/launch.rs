@@ -217,8 +217,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         applier = applier.archiving(archiver.backlog.clone());
     }
     let migration = Arc::new(Migration::new(id, config.migration, stage));
-    let parts =
-        Parts { replica, wal, applier, peers: directory.network(), observer, epoch, quota_bytes: config.quota_bytes };
+    let parts = Parts { replica, wal, applier, peers: directory.network(), observer, epoch };
     let member = Member::start(parts, following, Box::new(sizing::for_applier(sizing)));
     let archive_orders = archiver.as_ref().map(|archiver| archiver.orders.clone());
     let archiving = archiver

@@ -122,8 +122,6 @@ pub struct Parts<D, P, O> {
     pub observer: Arc<O>,
     /// The instant that is 0 on the member's clock.
     pub epoch: std::time::Instant,
-    /// The quota for the history in bytes, or `None` for no limit.
-    pub quota_bytes: Option<u64>,
 }
 
 /// A handle to a running member, used by client handlers and peer streams. It is cheap to clone.
@@ -188,14 +186,14 @@ impl Member {
         P: Peers,
         O: Observer,
     {
-        let Parts { replica, wal, applier, peers, observer, epoch, quota_bytes } = parts;
+        let Parts { replica, wal, applier, peers, observer, epoch } = parts;
         let (status_changed, status) = tokio::sync::watch::channel(replica.status().clone());
         let observer: Arc<dyn Observer> = observer;
         let (to_log, to_applier, history) = (Queue::new(), Queue::new(), Queue::new());
         let read_side = Arc::new(ReadSide::new(&applier));
         let (diverged, is_diverged) = tokio::sync::watch::channel(replica.is_diverged());
         let (excluded, is_excluded) = tokio::sync::watch::channel(false);
-        let driver = Driver::new(replica).with_quota(quota_bytes, &applier.published().view);
+        let driver = Driver::new(replica).with_quota(&applier.published().view);
         let (gate_changed, gate) = tokio::sync::watch::channel(driver.gate());
         let (ages_changed, ages) = tokio::sync::watch::channel(None);
         let mut driver = DriverWorker::new(

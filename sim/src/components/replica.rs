@@ -45,6 +45,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/compaction" => Plain(compaction::retention),
     /// Automatic compaction continues through frequent restarts, and under a new leader.
     "protocol/interrupted-compaction" => Plain(compaction::interruptions),
+    /// Without a retention, history gives way after a minute, and only as much as the quota needs.
+    "protocol/giving-way" => Plain(compaction::giving_way),
     /// Without room, small writes get a limited part of the margin, and leave enough of it to record a compaction.
     "protocol/small-writes": policy => Plain(margin::small_writes),
     /// Full disks of a learner and of a minority of the voters make no put fail.

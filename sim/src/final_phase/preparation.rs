@@ -1,6 +1,9 @@
 //! Prepares the cluster for the probes: the root user turns authentication off, frees space and clears alarms.
+//!
+//! Before it compacts, a cluster without a retention must have made room by itself.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::Revision;
@@ -13,6 +16,7 @@ use super::probe::Probe;
 use crate::devices::time::{Nanos, SECOND};
 use crate::env::Env;
 use crate::env::member::CallId;
+use crate::oracles::reference::settings::recent_period;
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::{Answer, CallError};
 use crate::plan::swarm::policies::Policies;
@@ -23,6 +27,11 @@ use crate::plan::workload::client::{ClientRequest, encode_request};
 use crate::plan::workload::credentials::{ROOT, ROOT_PASSWORD};
 use crate::plan::workload::operator::{Task, everything};
 
+/// A new leader discards history, and then clears its alarm, within this many election timeouts.
+const ALARM_TIMEOUTS: u64 = 6;
+/// The preparation does not wait for history that takes longer than this to give way.
+const RECENT_PERIOD_MAX: Duration = Duration::from_secs(10);
+
 /// The root user's remaining tasks.
 #[derive(Debug, Default)]
 pub(crate) struct ProbePreparation {
@@ -32,6 +41,8 @@ pub(crate) struct ProbePreparation {
     tries: usize,
     /// Whether a probe's put has had no answer since the preparation, so that the probe has repeated it.
     has_repeated_puts: bool,
+    /// Whether the preparation has had to wait for the history to give way.
+    awaits_room: bool,
 }
 
 impl ProbePreparation {
@@ -72,6 +83,13 @@ impl ProbePreparation {
             return;
         }
         let Some(mut task) = self.tasks.front().cloned() else { return };
+        if matches!(task, Task::Op(Op::Compact(_))) && owes_room(env, oracles) {
+            if !std::mem::replace(&mut self.awaits_room, true) {
+                let time = recent_period().as_nanos() as Nanos + ALARM_TIMEOUTS * env.setup.knobs.election;
+                probe.extend_deadline(oracles.deadline(env, now + time));
+            }
+            return;
+        }
         let (token, member) = (self.token.clone(), self.tries % env.machines.len());
         self.tries += 1;
         if matches!(task, Task::Background(BackgroundTask::Leases)) && !has_applied_everything(env, oracles, member) {
@@ -141,6 +159,22 @@ impl ProbePreparation {
         }
         Ok(())
     }
+}
+
+/// Whether the leader has yet to discard history, or to clear its own alarm, although half of its quota is not live data.
+fn owes_room(env: &Env, oracles: &Oracles) -> bool {
+    let leader = env.leader().and_then(|leader| env.machines[leader].process.as_ref());
+    let Some((leader, reference)) = leader.zip(oracles.reference.as_ref()) else { return false };
+    let (view, at) = (&leader.published().view, leader.published().applied);
+    let quota_bytes = reference.quota_bytes(at);
+    if reference.has_retention(at)
+        || recent_period() > RECENT_PERIOD_MAX
+        || view.footprint().live_bytes > quota_bytes / 2
+    {
+        return false;
+    }
+    let is_alarmed = view.alarmed_bytes(leader.replica().raft().identity().member).is_some();
+    is_alarmed || view.v3_quota_bytes() > quota_bytes / 8 * 7
 }
 
 fn has_applied_everything(env: &Env, oracles: &Oracles, member: usize) -> bool {

@@ -84,7 +84,7 @@ pub(crate) struct Oracles {
 impl Oracles {
     pub(crate) fn new(setup: &Setup) -> Self {
         let (knobs, policies) = (&setup.knobs, setup.policies);
-        let uses_reference = policies.uses_reference || setup.has_restores();
+        let uses_reference = setup.uses_reference();
         Self {
             archive: None,
             audit: Audit::new(uses_reference, policies.quota_bytes, policies.session_ttl),
@@ -107,6 +107,7 @@ impl Oracles {
             reads: setup.churn.is_none().then(|| Reads::new(setup.members)),
             reference: uses_reference.then(|| {
                 Reference::new(policies.auto_compaction, policies.auth)
+                    .with_quota(policies.quota_bytes)
                     .measuring_prefixes(policies.prefix_quotas)
                     .replacing_lost_cluster(setup.awaits_restore)
             }),

@@ -364,12 +364,13 @@ impl Audit {
         if answer.as_ref().is_err_and(is_prefix_refusal) {
             return window.check_overrun();
         }
-        let (Some(quota), ClientRequest::Op(_, op)) = (self.quota, &window.call.request) else { return Ok(()) };
+        let (Some(_), ClientRequest::Op(_, op)) = (self.quota, &window.call.request) else { return Ok(()) };
         let cost = cost(op);
         // A member that finds a request over the quota checks it again against an up-to-date state.
-        let is_beyond = |bytes: u64| cost > 0 && bytes + cost >= quota;
-        let was_beyond = is_beyond(window.arrival.bytes);
-        let sizes = || window.reference.v3_sizes(LogIndex(window.since()), window.applied).map(|(_, bytes)| bytes);
+        let is_beyond = |(at, bytes): (LogIndex, u64)| cost > 0 && bytes + cost >= window.reference.quota_bytes(at);
+        let was_beyond = is_beyond((window.arrival.applied, window.arrival.bytes));
+        let quota = window.reference.quota_bytes(window.applied);
+        let sizes = || window.reference.v3_sizes(LogIndex(window.since()), window.applied);
         match answer {
             Ok(_) if was_beyond && sizes().all(is_beyond) => {
                 Err(format!("{} bytes and {cost} more exceed the quota of {quota}", window.arrival.bytes))

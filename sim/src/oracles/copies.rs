@@ -106,6 +106,7 @@ fn compare_replica(process: &Process, is_thorough: bool) -> Comparison {
         members: view.members(),
     };
     compare("the replica's state", replica.copies(), source)?;
+    compare("the replica's overrides", replica.footprint().overrides, view.overrides())?;
     compare("the publication of its URLs", replica.is_published(), is_listed(own, view.members().get(own.id)))?;
     compare("the number of lease timers", replica.lease_records().len() as u64, view.lease_count())?;
     if is_thorough || view.lease_count() <= FEW_LEASES {

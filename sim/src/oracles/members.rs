@@ -207,6 +207,12 @@ impl Oracles {
     /// Runs committed entries through the reference model, and records the compactions and alarms that result.
     fn check_committed_entries(&mut self, env: &mut Env, now: Nanos, entries: &[Entry]) -> Verdict {
         let Some(reference) = &mut self.reference else { return Ok(()) };
+        if env.measures_indexes || env.setup.small_disks.is_some() {
+            reference.observe_small_machines();
+        }
+        if let Some(leader) = env.leader().and_then(|leader| env.machines[leader].process.as_ref()) {
+            reference.observe_leader(leader.replica().applied_index(), leader.replica().raft().status().last);
+        }
         for compaction in reference.check_commit(now, entries)? {
             self.history.compacted_revision = self.history.compacted_revision.max(compaction.at);
             env.totals.auto_compactions += 1;

@@ -93,7 +93,7 @@ oracles! {
     /// Each copy that a member keeps of its state, such as its table of lease timers, equals its source.
     Copies = "copies" in ["oracles/copies.rs"],
     /// Automatic compaction keeps the configured history, and never lowers the compacted revision.
-    Compaction = "compaction" in ["oracles/reference.rs"],
+    Compaction = "compaction" in ["oracles/reference/settings.rs"],
     /// No acknowledged write is lost. Responses are strictly serializable, and each revision is created once.
     History = "history" in [
         "migration/oracles.rs",

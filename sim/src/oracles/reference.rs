@@ -4,7 +4,7 @@
 //!
 //! This file also checks two other oracles:
 //! - `compaction`: automatic compaction keeps the configured amount of history, and never lowers the compacted
-//!   revision.
+//!   revision. Without a retention, it needs a limit that is near, and keeps the last minute (`reference/settings.rs`).
 //! - `lease`: a lease expires if it is not renewed, but not early (`reference/lifetimes.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,6 @@ use super::sequence::Sequence;
 use super::tenants;
 use super::v2::{self, V2};
 use super::{Oracle, Verdict, Violation};
-use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 
@@ -39,6 +38,7 @@ mod lifetimes;
 mod quotas;
 pub(crate) mod restores;
 mod rows;
+pub(crate) mod settings;
 
 pub(crate) use lifetimes::Lifetimes;
 
@@ -87,7 +87,7 @@ pub(crate) struct AutomaticCompaction {
 /// The reference store, with the states and results that members are compared against.
 #[derive(Debug)]
 pub(crate) struct Reference {
-    mode: Option<AutoCompaction>,
+    settings: settings::Settings,
     /// Records which keys are attached to which lease.
     tracks_leases: bool,
     model: Model,
@@ -159,7 +159,7 @@ impl Reference {
             limits: Arc::default(),
         };
         Self {
-            mode,
+            settings: settings::Settings::new(mode),
             tracks_leases,
             model: Model::default(),
             monitor: Monitor::default(),
@@ -367,6 +367,10 @@ impl Reference {
                             Ok(()) => self.execute_restore(now, *command, entry.index)?,
                             Err(error) => Err(error),
                         },
+                        Operation::Override(command) => self.authorize_root(&author).map(|()| {
+                            self.execute_override(*command, entry.index);
+                            V3(Outcome::Done)
+                        }),
                         Operation::Bump(_) => {
                             return Err(Oracle::Reference
                                 .violation("a cluster that has lost nothing bumps its revision".to_owned()));
@@ -540,34 +544,6 @@ impl Reference {
         self.with_keys = with_keys;
     }
 
-    /// Checks an automatic compaction against the configured mode (etcd's `--auto-compaction-mode`).
-    fn check_compaction(&self, now: Nanos, at: Revision, before: Revision) -> Verdict {
-        let fail = |text: String| Err(Oracle::Compaction.violation(text));
-        if at <= before {
-            return fail(format!("the compacted revision goes from {before} to {at}"));
-        }
-        match self.mode {
-            None => fail(format!("automatic compaction at {at}, although it is disabled")),
-            Some(AutoCompaction::Revisions { keep, .. }) if at.0 > self.model.revision().0 - keep => fail(format!(
-                "automatic compaction at {at}, which does not keep {keep} revisions up to {}",
-                self.model.revision()
-            )),
-            Some(AutoCompaction::Revisions { .. }) => Ok(()),
-            Some(AutoCompaction::Periodic(period)) => {
-                let period = u64::try_from(period.as_nanos()).expect("short periods");
-                let period_min = period / (1_000_000 + DRIFT_PPM_MAX as u64) * 1_000_000;
-                let committed_at = u64::try_from(at.0).ok().and_then(|at| self.committed_at.get(at));
-                let committed_at = committed_at.copied().unwrap_or(0);
-                if committed_at + period_min > now {
-                    return fail(format!(
-                        "automatic compaction at {at}, committed at {committed_at}, at {now}, within the period of {period}"
-                    ));
-                }
-                Ok(())
-            }
-        }
-    }
-
     /// Checks the results of a batch that a member has applied.
     ///
     /// # Errors
@@ -629,8 +605,12 @@ impl Reference {
         if !view.quotas().all().iter().map(|rule| (&rule.scope, &rule.limit_bytes)).eq(self.limits(at)) {
             return fail(format!("publishes the prefix quotas {:?}, not {:?}", view.quotas(), self.limits(at)));
         }
+        if view.overrides() != self.overrides(at) {
+            return fail(format!("publishes the settings {:?}, not {:?}", view.overrides(), self.overrides(at)));
+        }
         V2::check_published(member, view, &self.state(at).v2)?;
         let bytes = view.logical_bytes();
+        self.observe_size(at, bytes);
         let (first, by) = *self.bytes.entry(at).or_insert((bytes, member));
         if bytes != first {
             return fail(format!("counts {bytes} logical bytes, {by} counted {first}", by = Name(by)));

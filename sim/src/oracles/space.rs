@@ -179,7 +179,10 @@ impl Space {
     /// # Errors
     /// There was space for each request that may have raised it.
     pub(crate) fn check_alarm(&mut self, reference: &Reference, member: usize, id: NodeId, at: LogIndex) -> Verdict {
-        let Some(quota) = self.quota else { return Ok(()) };
+        if self.quota.is_none() {
+            return Ok(());
+        }
+        let quota = reference.quota_bytes(at);
         let alarm = Alarm { kind: AlarmKind::NoSpace, member: id };
         let may_have_raised = |request: &Request| {
             let through = request.until.min(LogIndex(at.0 - 1));
@@ -187,7 +190,9 @@ impl Space {
             let mut states = states.filter(|(at, _)| !(request.is_v2 && reference.monitor(*at).enabled));
             request.member == member
                 && !request.is_used
-                && states.any(|(at, bytes)| bytes + request.cost >= quota && !reference.has_alarm(alarm, at))
+                && states.any(|(at, bytes)| {
+                    bytes + request.cost >= reference.quota_bytes(at) && !reference.has_alarm(alarm, at)
+                })
         };
         if let Some(found) = self.ended.iter().position(may_have_raised) {
             self.ended.swap_remove(found);

@@ -9,6 +9,7 @@ use quorate_core::{Blob, NodeId, Revision, quota};
 use quorate_jepsen::history::Op;
 use quorate_jepsen::wire;
 use quorate_member::rpc::Rpc;
+use quorate_member::service;
 
 use crate::plan::workload::background_task::BackgroundTask;
 
@@ -93,6 +94,7 @@ pub(crate) fn background_task(rpc: Rpc, bytes: &Bytes) -> Option<BackgroundTask>
             BackgroundTask::Quota(quota::Command::Remove(quota::Scope { prefix: prefix.into(), each }))
         }
         Rpc::ListQuotas => BackgroundTask::Quotas,
+        Rpc::SetOverrides => BackgroundTask::Override(service::overrides::command(read(bytes)?).ok()?),
         _ => return None,
     })
 }

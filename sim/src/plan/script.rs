@@ -133,7 +133,7 @@ impl RequestKind {
 }
 
 /// The methods that a script may name.
-const METHODS: [Rpc; 33] = [
+const METHODS: [Rpc; 34] = [
     Rpc::Range,
     Rpc::Put,
     Rpc::DeleteRange,
@@ -167,6 +167,7 @@ const METHODS: [Rpc; 33] = [
     Rpc::SetQuota,
     Rpc::RemoveQuota,
     Rpc::ListQuotas,
+    Rpc::SetOverrides,
 ];
 
 /// Whether a line of a schedule file is a client action.

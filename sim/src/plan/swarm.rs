@@ -393,6 +393,11 @@ impl Setup {
         self.schedule.iter().filter(|it| !it.fault.needs_whole_run())
     }
 
+    /// Whether the run compares its members with the reference store.
+    pub(crate) fn uses_reference(&self) -> bool {
+        self.policies.uses_reference || self.has_restores()
+    }
+
     /// Returns a copy that `change` has edited, with services that suit its new load and duration.
     pub(crate) fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut copy = self.clone();

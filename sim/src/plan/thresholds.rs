@@ -28,6 +28,7 @@ pub(super) fn range(knob: Knob) -> RangeInclusive<u32> {
         SnapshotChunkBytes | RangeStreamBytes | UnsettledBytes | CatchUpBytes => 2_000..=20_000,
         LightLoadMicros => 5_000..=200_000,
         CatchupAgeMicros | RingAgeMicros | ReclaimPauseMicros => 500_000..=4_000_000,
+        RecentHistoryMicros => 600_000..=3_000_000,
         RebuildDelayMicros => 10_000..=1_000_000,
         SentByteWeight => 1..=1 << 20,
     }

@@ -38,7 +38,7 @@ impl Obstacle {
     /// Describes a quota that is used up. Waiting does not help, because a compaction frees the quota at once.
     pub(super) fn of_quota(member: &Member, used_bytes: u64, quota_bytes: u64) -> Self {
         let (name, used, quota) = (member.label(), format_size(used_bytes), format_size(quota_bytes));
-        let text = format!("{name} uses {used}, and its --quota-backend-bytes is {quota}");
+        let text = format!("{name} uses {used}, and its quota is {quota}");
         Self { text, may_pass: false, is_limit: true }
     }
 

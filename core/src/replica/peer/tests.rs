@@ -9,7 +9,7 @@ use super::PeerMessage;
 use crate::format::codec;
 
 /// Messages in hexadecimal, without the version byte, and their debug output.
-const GOLDEN: [(&str, &str); 33] = [
+const GOLDEN: [(&str, &str); 36] = [
     (
         "00 02 03 01 00",
         "Raft(Message { term: Term(2), incarnation: Incarnation(3), is_normal: true, body: BootstrapQuery })",
@@ -76,6 +76,12 @@ const GOLDEN: [(&str, &str); 33] = [
         "RebuildForRoom { alarm: Alarm { kind: Excluded(Incarnation(3)), member: NodeId(1) }, is_withdrawn: true }",
     ),
     ("80 0d", "CallsFail"),
+    (
+        "80 0e 00 0107 00 0108",
+        "History(Capacity(Capacity { quota_bytes: Some(7), disk_bytes: None, index_bytes: Some(8) }))",
+    ),
+    ("80 0e 01", "History(WantCapacity)"),
+    ("80 0e 02", "History(HasRetention)"),
 ];
 
 fn frame(hex: &str) -> Bytes {

@@ -52,6 +52,10 @@ pub struct IndexUsage {
     pub limit_bytes: u64,
     /// Whether the index is about to shrink.
     pub is_compacting: bool,
+    /// The part of `bytes` that holds history.
+    pub history_bytes: u64,
+    /// The logical size of that history.
+    pub logical_history_bytes: u64,
 }
 
 impl IndexUsage {

@@ -42,7 +42,8 @@ impl SmallWrites {
             | Operation::Archive(_)
             | Operation::Quota(_)
             | Operation::Restore(_)
-            | Operation::Bump(_) => BYTES_MIN,
+            | Operation::Bump(_)
+            | Operation::Override(_) => BYTES_MIN,
             Operation::V2(_) => return false,
         };
         let cost = bytes_min.max(codec::encoded_len(operation) as u64);

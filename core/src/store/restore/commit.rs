@@ -12,7 +12,7 @@ use crate::auth::{AuthRevision, SessionChange};
 use crate::bump::COUNTER_MAX;
 use crate::format::codec;
 use crate::quota::Rules;
-use crate::request::{AlarmKind, Lease};
+use crate::request::Lease;
 use crate::restore::{Item, Stage, Status};
 use crate::rows::{ROW_KEY_BYTES_MAX, Rows};
 use crate::store::apply::Builder;
@@ -123,9 +123,7 @@ impl Builder<'_> {
         self.replace_leases(&leases);
         self.writes.push(rows::write(rows::quotas(), codec::encode(&quotas)));
         Arc::make_mut(&mut self.store.view.v2).replace(v2, lowest_v2_index, replaces_users, &mut self.writes);
-        for alarm in Vec::from_iter(self.store.view.alarms().filter(|alarm| alarm.kind == AlarmKind::NoSpace)) {
-            self.clear_alarm(alarm);
-        }
+        self.clear_space_alarms();
         self.replace_keys(stage, revision);
         Ok(Status::Done { revision, replaced_users })
     }

@@ -8,7 +8,7 @@ use quorate_core::error::Error;
 use quorate_core::format::codec::{self, CodecError};
 use quorate_core::raft::eviction::LogRead;
 use quorate_core::replica::io::{Input, Output, Request, Response};
-use quorate_core::replica::{Replica, RevisionAges, TransferReport};
+use quorate_core::replica::{Discard, Replica, RevisionAges, TransferReport};
 use quorate_core::store::Members;
 use quorate_core::{NodeId, RequestId, WriteId, raft};
 
@@ -56,6 +56,8 @@ pub struct Effects {
     pub other_cluster: Option<NodeId>,
     /// Reports on snapshot transfers, oldest first.
     pub transfers: Vec<TransferReport>,
+    /// The latest compaction that this leader has proposed in order to make room.
+    pub discard: Option<Discard>,
     /// The ages to save for [`Storage::ages`](crate::boot::Storage::ages), if they have changed.
     pub ages: Option<RevisionAges>,
     /// The new member list, if it changed. Frames go to these members from now on.
@@ -92,6 +94,10 @@ impl Effects {
             }
             Output::AbandonSnapshot { snapshot } => self.applier.push(applier::Input::AbandonSnapshot(snapshot)),
             Output::Transfer(report) => self.transfers.push(report),
+            Output::PlanCompaction { kept_bytes, newest } => {
+                self.applier.push(applier::Input::PlanCompaction { kept_bytes, newest });
+            }
+            Output::Discarding(discard) => self.discard = Some(discard),
             Output::SaveAges(ages) => self.ages = Some(ages),
             Output::Respond { id, result } => self.responses.push((id, result)),
             Output::Changed(status) => self.status_changes.push(status),

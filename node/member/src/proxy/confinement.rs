@@ -6,10 +6,10 @@ use quorate_api::v3electionpb::{
     ResignRequest, ResignResponse,
 };
 use quorate_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use quorate_core::compaction_record;
 
 use super::namespace::Namespace;
 use crate::rpc::Rpc;
-use crate::service::overrun::COMPACTOR_KEY;
 use crate::status::{Code, Status};
 
 /// A call that the proxy must decode before it can be forwarded.
@@ -76,7 +76,7 @@ pub fn check_revoke(namespace: &Namespace, lease: &pb::LeaseTimeToLiveResponse) 
 /// Returns the read of the revision that a Kubernetes API server in `namespace` is about to compact.
 #[must_use]
 pub fn announced_compaction(namespace: &Namespace) -> pb::RangeRequest {
-    let mut request = pb::RangeRequest { key: COMPACTOR_KEY.into(), ..Default::default() };
+    let mut request = pb::RangeRequest { key: compaction_record::KEY.into(), ..Default::default() };
     namespace.enter_range_request(&mut request);
     request
 }

@@ -9,8 +9,10 @@
 
 use prost::Message as _;
 use quorate_core::auth::Author;
+use quorate_core::compaction_record;
 use quorate_core::error::Error;
-use quorate_core::operation::OperationResult;
+use quorate_core::operation::{Operation, OperationResult};
+use quorate_core::quota::Group;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::store::{Allowance, Need, Shortfall};
 
@@ -347,5 +349,22 @@ fn check_request<M: Method>(
         let (consensus_request, context) = request.begin(state)?;
         return Ok((consensus_request, Ok(context)));
     }
+    if let Ok((Some(Request::Command(operation)), context)) = request.begin(state)
+        && has_room_for_record(&operation, state)
+    {
+        return Ok((Some(Request::Command(operation)), Ok(context)));
+    }
     Ok((state.no_space_alarm(), Err(Error::NoSpace.into())))
+}
+
+/// Returns whether `operation` begins a compaction by Kubernetes, and fits in the room that a full quota leaves for that.
+fn has_room_for_record(operation: &Operation, state: &ServerState<'_>) -> bool {
+    /// Clients can invent any number of namespaces, so the records in those share one part in this many of the quota.
+    const SHARED_PART: u64 = 16;
+    let Some(key) = state.view.compaction_record(operation) else { return false };
+    let quota_bytes = state.quota_bytes().unwrap_or(u64::MAX);
+    let excess_bytes = state.view.v3_quota_bytes().saturating_sub(quota_bytes);
+    let has_shared_room = excess_bytes < compaction_record::ROOM_BYTES + quota_bytes / SHARED_PART;
+    (key == compaction_record::KEY.as_bytes() || has_shared_room)
+        && state.view.size_of(Group::Key(key)).bytes < compaction_record::ROOM_BYTES
 }

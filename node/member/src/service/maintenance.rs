@@ -43,7 +43,7 @@ impl Method for pb::StatusRequest {
             db_size_in_use: signed(state.db_bytes_in_use()),
             is_learner: state.is_learner(),
             storage_version: CLUSTER_VERSION.to_owned(),
-            db_size_quota: state.settings.quota_bytes.map_or(-1, signed),
+            db_size_quota: state.quota_bytes().map_or(-1, signed),
             downgrade_info: Some(pb::DowngradeInfo {
                 enabled: state.view.downgrade().is_some(),
                 target_version: state.view.downgrade().unwrap_or_default().to_owned(),

@@ -8,17 +8,12 @@ use std::collections::BTreeMap;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::request_op::Request;
+use quorate_core::compaction_record;
 use quorate_core::quota::{Group, HISTORY_FACTOR, Rule};
 use quorate_core::store::{GroupSize, Growth, View};
 
 use super::Method as _;
 use crate::status::{Limit, PREFIX_QUOTA, Status};
-
-/// Kubernetes writes a revision to this key before it compacts up to that revision, and skips the compaction if the write fails.
-pub(crate) const COMPACTOR_KEY: &str = "compact_rev_key";
-
-/// The room that a full quota leaves for [`COMPACTOR_KEY`]. It holds hundreds of revisions, and each compaction frees them.
-const COMPACTOR_BYTES: u64 = 32 << 10;
 
 /// Names in a refusal are cut off after this many bytes, because its text is sent in a header.
 const NAME_BYTES_MAX: usize = 256;
@@ -98,10 +93,8 @@ impl<'a> Meter<'a> {
 
     /// Returns whether `put` begins a compaction by Kubernetes, which a full quota needs, and there is room left for it.
     fn is_exempt(self, put: &pb::PutRequest, rule: &Rule, group: Group<'_>) -> bool {
-        /// The length of the highest revision in decimal.
-        const REVISION_BYTES_MAX: usize = 19;
-        let Some(namespace) = put.key.strip_suffix(COMPACTOR_KEY.as_bytes()) else { return false };
-        if put.ignore_value || put.value.len() > REVISION_BYTES_MAX {
+        let Some(namespace) = put.key.strip_suffix(compaction_record::KEY.as_bytes()) else { return false };
+        if put.ignore_value || put.value.len() > compaction_record::VALUE_BYTES_MAX {
             return false;
         }
         // One key per group has room of its own, however full the group is. Clients can invent any number of
@@ -111,7 +104,8 @@ impl<'a> Meter<'a> {
         } else {
             (group, rule.limit_bytes.saturating_mul(HISTORY_FACTOR))
         };
-        self.view.size_of(counted).bytes.saturating_add(self.bytes_max) <= limit_bytes.saturating_add(COMPACTOR_BYTES)
+        self.view.size_of(counted).bytes.saturating_add(self.bytes_max)
+            <= limit_bytes.saturating_add(compaction_record::ROOM_BYTES)
     }
 
     fn txn(self, txn: &'a pb::TxnRequest) -> Growths<'a> {
@@ -183,7 +177,8 @@ impl Demand<'_> {
         if self.exceeds_live_limit() {
             ""
         } else if self.size.live_bytes.saturating_add(self.growth.bytes) <= self.total_bytes_max() {
-            "; wait for a compaction, or discard the history of all keys with `quoratectl reclaim`"
+            "; wait for a compaction, or discard the history of all keys with `quoratectl reclaim`. To compact regularly, run \
+             `quoratectl config set auto-compaction-retention=1h`"
         } else {
             "; raise the quota with `quoratectl quota set`"
         }

@@ -149,9 +149,10 @@ fn check_beginning(id: u64, size: Size, state: &ServerState<'_>) -> Result<(), S
         return Err(Status::new(Code::InvalidArgument, "a restore needs a random ID other than 0"));
     }
     check_level(state)?;
-    if let Some(quota) = state.settings.quota_bytes.filter(|quota| size.bytes >= *quota) {
+    if let Some(quota) = state.quota_bytes().filter(|quota| size.bytes >= *quota) {
         let text = format!(
-            "the backup has {} bytes of data, but the quota is {quota} bytes: raise --quota-backend-bytes",
+            "the backup has {} bytes of data, but the quota is {quota} bytes: raise it with \
+             `quoratectl config set quota-backend-bytes=SIZE`",
             size.bytes
         );
         return Err(Status::new(Code::ResourceExhausted, text));

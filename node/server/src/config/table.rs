@@ -127,7 +127,8 @@ pub const GROUPS: &[Group] = &[
              revisions."),
         served("auto-compaction-retention", Text, "0", Neither,
             "How much history automatic compaction keeps: a number of hours or a duration such as `30m` in periodic \
-             mode, or a number of revisions. 0 disables automatic compaction."),
+             mode, or a number of revisions. With 0, the oldest history is discarded only when the quota, the disk or the \
+             memory runs short."),
         served("corrupt-check-time", Duration, "0s", Neither,
             "How often the member verifies the checksums of its data on disk. 0 means every 24 hours."),
         served("bootstrap-defrag-threshold-megabytes", Uint, "0", Neither,

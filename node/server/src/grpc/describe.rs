@@ -8,6 +8,7 @@ use quorate_api::authpb::Permission;
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::request_op::Request;
+use quorate_api::quorate::overrides::v1::SetOverridesRequest;
 use quorate_api::quorate::quota::v1::{RemoveQuotaRequest, SetQuotaRequest};
 use quorate_api::quorate::restore::v1::{
     AbortRestoreRequest, BeginRestoreRequest, CommitRestoreRequest, PauseRestoreRequest,
@@ -119,6 +120,10 @@ fn add_cluster(record: &mut Record, request: &dyn Any) {
         },
         PauseRestoreRequest => record.set("restore", format!("{:x}", it.id)),
         AbortRestoreRequest => record.set("restore", format!("{:x}", it.id)),
+        SetOverridesRequest => {
+            it.quota.iter().for_each(|quota| record.set("quota", format!("{quota:?}")));
+            it.retention.iter().for_each(|retention| record.set("retention", format!("{retention:?}")));
+        },
         SetQuotaRequest => {
             record.set("prefix", prefix(&it.prefix));
             record.set("each", it.each);

@@ -54,7 +54,7 @@ fn refresh(server: &Server) {
     }
     metrics.db_bytes.set(signed(state.db_bytes()));
     metrics.db_bytes_in_use.set(signed(state.db_bytes_in_use()));
-    metrics.quota_bytes.set(server.settings.quota_bytes.map_or(-1, signed));
+    metrics.quota_bytes.set(state.quota_bytes().map_or(-1, signed));
     server.resources.report(metrics);
     server.migration.report(metrics, server.member.published().hash);
     let watchers = server.member.watchers();

@@ -368,6 +368,7 @@ fn replica_config(
     replica::Config {
         request_timeout: admission_timeout(config.election_timeout),
         auto_compaction: config.auto_compaction,
+        quota_bytes: config.quota_bytes,
         publish: Some(MemberInfo {
             id: config.member.unwrap_or(ID_FROM_LOG),
             name: config.name.clone(),

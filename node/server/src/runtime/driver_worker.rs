@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::overrides::Overrides;
 use quorate_core::{Instant, RequestId, WriteId, raft, replica};
 use quorate_member::applier;
 use quorate_member::driver::Driver;
@@ -16,6 +17,10 @@ use tracing::{info, warn};
 use super::queue::Queue;
 use super::worker::{Answer, DriverItem, LogItem, Wakeups, Worker};
 use super::{Following, Observer, Peers, deadline, since};
+use crate::config::overridden_flags;
+
+/// Under heavy writes, history gives way every second. It is logged at most this often.
+const DISCARD_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The channels on which the member publishes its status.
 pub(super) struct StatusSenders {
@@ -55,6 +60,10 @@ pub(super) struct DriverWorker {
     rollback: Option<raft::Rollback>,
     /// The last handover that was logged.
     handover: Option<replica::Handover>,
+    /// The overrides that were logged last.
+    overrides: Overrides,
+    /// When a discard of history was logged last.
+    discard_logged: Option<std::time::Instant>,
     is_stopped: bool,
 }
 
@@ -153,6 +162,8 @@ impl DriverWorker {
             writing: None,
             rollback: None,
             handover: None,
+            overrides: Overrides::default(),
+            discard_logged: None,
             is_stopped: false,
         }
     }
@@ -186,6 +197,16 @@ impl DriverWorker {
             } else {
                 info!(to, reason, "transferring leadership");
             }
+        }
+        if let Some(discard) = effects.discard.take()
+            && self.discard_logged.is_none_or(|at| at.elapsed() >= DISCARD_LOG_INTERVAL)
+        {
+            self.discard_logged = Some(std::time::Instant::now());
+            log_discard(discard);
+        }
+        let overrides = self.driver.replica().footprint().overrides;
+        if std::mem::replace(&mut self.overrides, overrides) != overrides {
+            log_overrides(overrides);
         }
         if !effects.frames.is_empty() {
             self.peers.send(&mut effects.frames);
@@ -261,5 +282,30 @@ impl DriverWorker {
         self.answers.clear();
         self.log.close();
         self.applier.close();
+    }
+}
+
+fn log_discard(replica::Discard { revision, member, limit, history_bytes }: replica::Discard) {
+    let near = match limit.resource {
+        replica::LimitedResource::Quota => "quota",
+        replica::LimitedResource::Disk => "disk",
+        replica::LimitedResource::Memory => "memory",
+    };
+    info!(
+        compact_revision = revision.0,
+        member = format!("{:x}", member.0),
+        near,
+        history_bytes,
+        history_limit_bytes = limit.bytes,
+        "discarding the oldest history by a compaction, because a member nears its limit and no retention is set"
+    );
+}
+
+fn log_overrides(overrides: Overrides) {
+    let flags = Vec::from_iter(overridden_flags(overrides).iter().map(|(name, value)| format!("{name}={value}")));
+    if flags.is_empty() {
+        info!("the cluster's settings no longer override any flag");
+    } else {
+        info!(settings = flags.join(" "), "the cluster's settings override flags until quoratectl config unset");
     }
 }

@@ -79,6 +79,7 @@ fn boot(config: &Config, log: &Recovered, log_memory_bytes: u64, store: &Store, 
     let (applied, view) = (store.applied().0.max(log.start_index), store.view());
     let log = StoredLog { prefix: EvictedPrefix::new(log, log_memory_bytes), recovered: log.clone() };
     let replica = Replica::new(config.clone(), log, applied, &store.leases(), store.members(), now);
+    let replica = replica.with_footprint(view.footprint());
     replica.with_state(view.revision(), view.alarms().collect(), view.feature_level(), view.restore_summary())
 }
 
@@ -140,6 +141,7 @@ impl Process {
             revision,
             alarms,
             alarmed_bytes,
+            footprint: view.footprint(),
             members,
             level,
             restores: view.restore_summary(),
@@ -200,6 +202,10 @@ impl Machine for Process {
                 self.incoming.write(&Vec::from_iter(writes));
                 return Effect::Report(Input::SnapshotWritten { snapshot, sequence, generation: Generation(1) });
             }
+            Output::PlanCompaction { kept_bytes, newest } => {
+                let revision = self.store.plan_compaction(&self.rows, kept_bytes, newest);
+                return revision.map_or(Effect::Nothing, |revision| Effect::Report(Input::CompactionPlanned(revision)));
+            }
             Output::SaveAges(ages) => self.ages = Some(ages),
             Output::AbandonSnapshot { .. } => self.incoming = MemRows::default(),
             Output::Restore { index, .. } => return Effect::Report(self.restore(index)),
@@ -208,7 +214,7 @@ impl Machine for Process {
             }
             Output::Diverged { .. } | Output::Excluded => assert!(self.may_differ, "{:?} differs", self.id()),
             Output::Changed(_) | Output::Members(_) | Output::MemberRemoved(_) => {}
-            Output::Removed | Output::Repaired | Output::Transfer(_) => {}
+            Output::Removed | Output::Repaired | Output::Transfer(_) | Output::Discarding(_) => {}
             other => panic!("{:?} has an unexpected output: {other:?}", self.id()),
         }
         Effect::Nothing

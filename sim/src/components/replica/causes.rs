@@ -43,7 +43,7 @@ impl Site {
                 Room::Short => INDEX_LIMIT_BYTES + 1,
                 Room::Full => 2 * INDEX_LIMIT_BYTES,
             };
-            let index = IndexUsage { bytes, limit_bytes: INDEX_LIMIT_BYTES, is_compacting: false };
+            let index = IndexUsage { bytes, limit_bytes: INDEX_LIMIT_BYTES, ..IndexUsage::default() };
             self.cluster.step(ONE, Input::IndexMeasured(index));
             self.cluster
                 .step(ONE, Input::DiskMeasured(Measurement { room: self.causes.disk, ..Measurement::default() }));

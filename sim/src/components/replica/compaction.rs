@@ -64,3 +64,24 @@ pub(super) fn interruptions(rng: &mut Rng) -> Outcome {
     }
     Ok(())
 }
+
+/// Without a retention, history gives way after a minute, and only as much as the quota needs.
+pub(super) fn giving_way(rng: &mut Rng) -> Outcome {
+    const QUOTA_BYTES: u64 = 100_000;
+    const LARGE_BYTES: u64 = 5_000;
+    let mut cluster = Cluster::elect(one_of(rng, &[1, 3]), SECOND, rng, |_, it| it.quota_bytes = Some(QUOTA_BYTES));
+    // Most revisions are small, so a count of revisions would be a poor measure.
+    for bytes in [LARGE_BYTES as usize - 100; 16].into_iter().chain([35; 100]) {
+        cluster.submit(ONE, put(bytes));
+    }
+    cluster.run(59 * SECOND);
+    same!("the compacted revision within a minute", cluster[ONE].store.view().compacted().0, -1);
+    cluster.run(10 * SECOND);
+    let bytes = cluster[ONE].store.view().logical_bytes();
+    let comfortable_bytes = QUOTA_BYTES / 5 * 3;
+    require!(
+        bytes.abs_diff(comfortable_bytes) <= LARGE_BYTES,
+        "{bytes} bytes of the quota {QUOTA_BYTES} remain in use"
+    );
+    Ok(())
+}

@@ -95,7 +95,7 @@ pub(super) fn outgrow(rng: &mut Rng) -> Outcome {
 /// A member with a small index needs a snapshot while the leader's index is large.
 pub(super) fn refuse_snapshot(rng: &mut Rng) -> Outcome {
     let index = |mib: u64, limit_mib: u64| {
-        Input::IndexMeasured(IndexUsage { bytes: mib << 20, limit_bytes: limit_mib << 20, is_compacting: false })
+        Input::IndexMeasured(IndexUsage { bytes: mib << 20, limit_bytes: limit_mib << 20, ..IndexUsage::default() })
     };
     let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
     cluster.step(ONE, index(80 + rng.below(100), 1_000));

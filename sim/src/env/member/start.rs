@@ -219,7 +219,7 @@ impl Process {
         };
         Ok(Self {
             broken_rule: observe(&mut replica, &applier.leases()),
-            driver: Driver::new(replica).with_quota(policies.quota_bytes, &applier.published().view),
+            driver: Driver::new(replica).with_quota(&applier.published().view),
             boot_id,
             sizer,
             following,
@@ -290,6 +290,7 @@ fn replica_config(
         held_max: knobs.held_max,
         lease_checkpoint: Duration::from_nanos(knobs.lease_checkpoint),
         auto_compaction: policies.auto_compaction,
+        quota_bytes: policies.quota_bytes,
         publish: Some(published),
         initial_members: if start.joins { vec![] } else { (0..start.initial_members).map(initial_member).collect() },
         leader_priority,

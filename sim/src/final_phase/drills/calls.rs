@@ -263,7 +263,10 @@ fn accepted_refusal(env: &Env, required: &Required) -> Option<Status> {
     match required {
         Required::Encoded { refusal, .. } => refusal.clone(),
         Required::PhysicalCompaction => {
-            env.setup.policies.auto_compaction.map(|_| Error::Compacted { oldest: Revision(0) }.into())
+            let policies = env.setup.policies;
+            let may_compact =
+                policies.auto_compaction.is_some() || policies.quota_bytes.is_some() || env.measures_indexes;
+            may_compact.then(|| Error::Compacted { oldest: Revision(0) }.into())
         }
         Required::Usual(RequestKind::Task(Task::Background(BackgroundTask::Change(AuthCommand::UserAdd {
             name,

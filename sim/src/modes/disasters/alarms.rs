@@ -1,8 +1,11 @@
 //! The trial of the NOSPACE alarm: a store fills up and gets room again, while the member with the alarm restarts or falls behind.
 
+use std::time::Duration;
+
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_core::error::Error;
+use quorate_core::replica::AutoCompaction;
 use quorate_core::request::AlarmKind;
 use quorate_core::rng::Rng;
 use quorate_member::rpc::Rpc;
@@ -22,6 +25,8 @@ const END_TIME: Nanos = 5 * SECOND;
 
 pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
     cluster.policies.quota_bytes = Some(QUOTA_BYTES);
+    // Only the trial may compact, even if the run lets history give way early.
+    cluster.policies.auto_compaction = Some(AutoCompaction::Periodic(Duration::from_hours(1)));
     cluster.bootstrap(MEMBERS)?;
     let owner = below(rng, MEMBERS);
     let newest = fill(cluster, owner)?;

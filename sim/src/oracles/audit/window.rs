@@ -104,6 +104,11 @@ impl Window<'_> {
                 let is_made = if is_made { Ok(()) } else { Err("no state shows this change".into()) };
                 self.any_from(self.arrival.applied.0.min(self.since()), |at| self.allows(at).is_ok()).and(is_made)
             }
+            ClientRequest::Background(BackgroundTask::Override(command)) => {
+                let is_made = self.states(self.since()).any(|at| self.reference.is_in_effect(*command, at));
+                let is_made = if is_made { Ok(()) } else { Err("no state shows this change".into()) };
+                self.any_from(self.arrival.applied.0.min(self.since()), |at| self.allows(at).is_ok()).and(is_made)
+            }
             ClientRequest::Background(task) => {
                 if let Some(command) = task.alarm_command() {
                     return self.some_state_allows(&command).and_then(|()| self.check_alarm_change(&command, bytes));
@@ -378,6 +383,7 @@ impl Window<'_> {
                 | BackgroundTask::Defragment
                 | BackgroundTask::Quota(_)
                 | BackgroundTask::Quotas
+                | BackgroundTask::Override(_)
                 | BackgroundTask::RaiseCorrupt(_)
                 | BackgroundTask::ClearCorrupt(_)
                 | BackgroundTask::Disarm(_) => monitor.authorize(user, Access::Root),

@@ -76,6 +76,9 @@ pub(super) fn check_admission(state: &ServerState<'_>, rng: &mut Rng) -> Check {
     require(asks == [linearizable; 2], "a read obtains a read index if, and only if, it is linearizable")?;
     check_future_revisions(state)?;
 
+    if state.view.overrides().quota.is_some() {
+        return Ok(()); // The rest needs a flag that takes effect. `audit` checks the writes against an overriding quota.
+    }
     let op = Op::Txn(nest(RequestOp::Put(put(&"k".into(), rng)), rng));
     let settings = Settings { quota_bytes: Some(state.view.logical_bytes() + cost(&op)), ..state.settings.clone() };
     let full = ServerState { settings: &settings, ..*state };

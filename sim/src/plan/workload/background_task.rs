@@ -7,8 +7,9 @@ use quorate_api::{authpb, etcdserverpb as pb};
 use quorate_core::auth::{Allows, AuthCommand, Permission};
 use quorate_core::command::Command;
 use quorate_core::request::{Alarm, AlarmKind};
-use quorate_core::{LeaseId, NodeId, Revision, quota};
+use quorate_core::{LeaseId, NodeId, Revision, overrides, quota};
 use quorate_member::rpc::Rpc;
+use quorate_member::service;
 
 use crate::plan::wire;
 
@@ -52,6 +53,8 @@ pub(crate) enum BackgroundTask {
     Quota(quota::Command),
     /// Asks for all prefix quotas.
     Quotas,
+    /// Overrides the quota or the retention, or returns to the flags.
+    Override(overrides::Command),
 }
 
 impl BackgroundTask {
@@ -97,6 +100,7 @@ impl BackgroundTask {
             }
             Self::Quota(quota::Command::Remove(scope)) => format!("quota remove {}", describe_scope(scope)),
             Self::Quotas => "quota list".into(),
+            Self::Override(command) => format!("config: quota {:?}, retention {:?}", command.quota, command.retention),
         }
     }
 
@@ -135,6 +139,7 @@ impl BackgroundTask {
             Self::Defragment => (Rpc::Defragment, pb::DefragmentRequest {}.encode_to_vec()),
             Self::Quota(command) => change_quota(command.clone()),
             Self::Quotas => (Rpc::ListQuotas, ListQuotasRequest {}.encode_to_vec()),
+            Self::Override(command) => (Rpc::SetOverrides, service::overrides::request(*command, true).encode_to_vec()),
         };
         (rpc, bytes.into())
     }

@@ -1,9 +1,13 @@
-//! An operator of the cluster: changes users, roles and prefix quotas, frees space, clears alarms, compares hashes and defragments.
+//! An operator of the cluster: changes users, roles, prefix quotas and settings, frees space, clears alarms, compares hashes
+//! and defragments.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
+use std::time::Duration;
 
 use quorate_core::auth::{Allows, AuthCommand, Permission};
 use quorate_core::error::Error;
+use quorate_core::overrides::{self, Change, Quota, Retention};
 use quorate_core::request::{DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_core::{Blob, LeaseId, NodeId, Revision, Ttl, quota};
@@ -50,6 +54,8 @@ const PUTS_PER_TXN: usize = 100;
 pub(crate) struct Operator {
     rng: Rng,
     policies: Policies,
+    /// The stream for changes of the settings, if the operator makes any.
+    settings_rng: Option<Rng>,
     keys: u64,
     /// The member that it talks to, and its request in flight.
     pub caller: Caller,
@@ -71,7 +77,11 @@ impl Operator {
     pub(crate) fn new(rng: Rng, policies: Policies, keys: u64) -> Self {
         let credentials = Credentials::of_root(rng.split(1));
         let setup_commands = if policies.auth { setup_commands(keys, policies) } else { VecDeque::new() };
+        let mut settings_rng = rng.split(2);
+        // Other runs have clients that tolerate neither a refusal nor an automatic compaction.
+        let has_settings = policies.quota_bytes.is_some() || policies.auto_compaction.is_some();
         Self {
+            settings_rng: (has_settings && settings_rng.chance(1, 2)).then_some(settings_rng),
             rng,
             policies,
             keys,
@@ -88,6 +98,7 @@ impl Operator {
     pub(crate) fn reseed(&mut self, sample: u64) {
         self.rng = reseeded(&self.rng, sample);
         self.credentials.reseed(sample);
+        self.settings_rng = self.settings_rng.as_ref().map(|rng| reseeded(rng, sample));
     }
 
     /// Draws the next request. `newest` is the highest revision that any client was told.
@@ -104,6 +115,9 @@ impl Operator {
             return Task::Background(BackgroundTask::HashKv(Some(revision)));
         }
         self.hash_round = None;
+        if let Some(command) = self.change_settings() {
+            return Task::Background(BackgroundTask::Override(command));
+        }
         if !self.alarms.is_empty() || (self.policies.quota_bytes.is_some() && self.rng.chance(1, 8)) {
             return self.free_space(newest);
         }
@@ -165,6 +179,26 @@ impl Operator {
             }
             _ => Task::Background(BackgroundTask::Alarms),
         }
+    }
+
+    /// Sometimes changes the settings. The quota never falls below the flag, because the final phase needs that room.
+    fn change_settings(&mut self) -> Option<overrides::Command> {
+        let rng = self.settings_rng.as_mut()?;
+        if !rng.chance(1, 16) {
+            return None;
+        }
+        let quota = match (self.policies.quota_bytes, rng.below(4)) {
+            (None, _) | (_, 0) => Change::Keep,
+            (_, 1) => Change::Unset,
+            (Some(flag), _) => Change::Set(Quota::Bytes(NonZeroU64::new(flag + rng.below(2 * flag))?)),
+        };
+        let retention = match rng.below(6) {
+            0..3 if quota != Change::Keep => Change::Keep,
+            0 | 3 => Change::Unset,
+            1 | 4 => Change::Set(Retention::WhileRoom),
+            _ => Change::Set(Retention::of_period(Duration::from_millis(one_of(rng, &[300, 3_000, 3_600_000])))),
+        };
+        Some(overrides::Command { quota, retention })
     }
 
     /// Limits some keys of the key clients. No rule covers the first key, because the final phase must be able to write it.

@@ -1,0 +1,3 @@
+//! The commands about the members' settings.
+
+pub(super) mod set;
