@@ -69,6 +69,7 @@ DIRECT = [
     [Step("defrag --cluster", r"Finished defragmenting etcd member\[{good}", EACH)],
     [Step("status", "^Leader (?!{victim})")],
     [Step("top --count 1 --interval 100ms", "^Per second on|does not support top", EACH)],
+    [Step("config show", "is not shown|differ|runs etcd", EACH)],
     [Step("doctor", "{victim}", (1, 2))],
     [Step("context set {id}"), Step("context update {id}", "is unchanged")],
     [

@@ -84,8 +84,8 @@ def advice(site: Site, host: int) -> str:
     """Returns the kinds of `doctor`'s findings about the member. `status` must name a problem if there are any."""
     report = json.JSONDecoder().raw_decode(client(site, HOSTS, "doctor", "-w", "json").stdout)[0]
     kinds = {finding["kind"] for finding in report["findings"] if finding["subject"] == f"m{host}"}
-    # These depend on the machine's load, or only repeat that the test has cut a link.
-    kinds -= {"slow-member", "slow-disk", "slow-links", "peer"}
+    # These depend on the machine's load, or only repeat that the test has cut a link and turned off syncs.
+    kinds -= {"slow-member", "slow-disk", "slow-links", "peer", "unsafe-flag"}
     overview = json.JSONDecoder().raw_decode(client(site, HOSTS, "status", "-w", "json").stdout)[0]
     problem = next(it for it in overview["clusters"][0]["members"] if it["name"] == f"m{host}").get("problem")
     if bool(problem) != bool(kinds):

@@ -8,6 +8,7 @@ mod command;
 mod completion;
 mod conditions;
 mod config_set;
+mod config_show;
 mod contexts;
 mod data;
 mod doctor;

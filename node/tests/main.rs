@@ -10,6 +10,7 @@ mod auth;
 mod backend_crash;
 mod budget;
 mod certificates;
+mod check_config;
 mod compression;
 mod counters;
 mod damage;

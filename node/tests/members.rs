@@ -180,6 +180,7 @@ async fn a_learner_serves_few_calls_and_votes_once_it_is_promoted() {
         Rpc::Levels.path(),
         Rpc::ArchivePolicy.path(),
         Rpc::Sample.path(),
+        Rpc::ListFlags.path(),
         "/etcdserverpb.Maintenance/Snapshot",
     ];
     for path in Rpc::ALL.iter().map(|rpc| rpc.path()).filter(|path| !path.starts_with("/grpc.reflection.")) {

@@ -211,6 +211,9 @@ def forced_cluster(cluster: Cluster, rng: random.Random) -> None:
     survivor = choose_survivor(cluster, rng)
     cluster.layout.start(survivor, "--force-new-cluster")
     cluster.check([survivor])
+    cluster.layout.stop(survivor)
+    cluster.layout.start(survivor)
+    cluster.check([survivor])
     members = cluster.layout.operate("quoratectl member list").splitlines()
     assert [line.split(", ")[2] for line in members] == [cluster.layout.names[survivor]], members
     grow(cluster.layout, survivor)

@@ -13,6 +13,8 @@ use quorate_api::quorate::archive::v1::policy_client::PolicyClient;
 use quorate_api::quorate::archive::v1::{
     ArchivePolicyRequest, ArchivePolicyResponse, EndEncryptionRequest, EndEncryptionResponse, JobRequest, JobResponse,
 };
+use quorate_api::quorate::flags::v1::flags_client::FlagsClient;
+use quorate_api::quorate::flags::v1::{ListFlagsRequest, ListFlagsResponse};
 use quorate_api::quorate::overrides::v1::overrides_client::OverridesClient;
 use quorate_api::quorate::overrides::v1::{SetOverridesRequest, SetOverridesResponse};
 use quorate_api::quorate::quota::v1::quotas_client::QuotasClient;
@@ -198,6 +200,14 @@ impl Client {
                 Job::Expire(_) => client.archive_expire(request).await,
                 _ => client.archive_preview(request).await,
             }
+        })
+        .await
+    }
+
+    /// Lists one member's flags.
+    pub(crate) async fn list_flags(&self) -> Result<ListFlagsResponse, Status> {
+        self.call(Kind::Read, ListFlagsRequest {}, |attempt, request| async {
+            FlagsClient::new(attempt).list_flags(request).await
         })
         .await
     }

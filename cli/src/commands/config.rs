@@ -1,3 +1,4 @@
-//! The commands about the members' settings.
+//! `config`: the settings of the members.
 
 pub(super) mod set;
+pub(super) mod show;

@@ -2,6 +2,7 @@
 
 mod archive;
 mod certificates;
+mod syncs;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,6 +25,7 @@ use crate::flags::Flag;
 use crate::json::{List, object};
 use crate::line::Context;
 use crate::members::examine::{Records, catch_up, examine_all, reports};
+use crate::members::flags::fetch_flags;
 use crate::members::setup::fetch_setups;
 use crate::migration::report::{Comparison, Phase, Report};
 use crate::print::{Show, Style, Text};
@@ -63,14 +65,17 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     let program = context.invocation();
     // These checks run together, so that members which hang now cost only one more timeout.
     let mut caught_up = examined.clusters.clone();
-    let (_, notes, setups, certificates, archives) = tokio::join!(
+    let (_, notes, setups, certificates, archives, flags, later_pages) = tokio::join!(
         join_all(caught_up.iter_mut().map(|cluster| catch_up(&client, cluster))),
         join_all(examined.clusters.iter().map(|cluster| notes(&client, cluster, &records, &program))),
         fetch_setups(client.config(), &examined),
         certificates::collect(client.config(), &examined, &records),
         archive::collect(&client, &examined),
+        fetch_flags(&client, &examined.clusters),
+        syncs::collect(client.config(), &examined),
     );
     examined.clusters = caught_up;
+    later_pages.add_to(&mut examined);
     let own_certificates = client.config().connector.certificates().await.to_vec();
     let folder = context.args.string("backups");
     if !folder.is_empty() {
@@ -80,7 +85,8 @@ pub(super) async fn doctor(context: &Context) -> Result<()> {
     drop(progress);
     let members = examined.clusters.iter().map(|cluster| cluster.members.len()).sum();
     let difference = context_update::difference(context, client.config(), &examined, &records);
-    let checkup = Checkup { examined, records, setups, certificates, own_certificates, archives, now: expiry::now() };
+    let checkup =
+        Checkup { examined, records, setups, flags, certificates, own_certificates, archives, now: expiry::now() };
     let Outcome { mut findings, notes: mut of_checks, is_complete } = checkup.run();
     match difference {
         Some(Difference::Stale(finding)) => findings.push(finding),

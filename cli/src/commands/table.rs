@@ -377,7 +377,7 @@ const COMMANDS: &[Command] = &[
         .formats(&[Json, Simple, Table])
         .of(OWN),
     command(Cluster, "top", |c| top::top(c).boxed())
-        .about("Shows the clients and prefixes with the most calls and bytes, live")
+        .about("Shows the clients and prefixes with the most calls, bytes and server time")
         .usage("[options] [prefix]")
         .example("top /registry/ --depth 1 --sort sent")
         .flags(top::FLAGS)
@@ -521,6 +521,13 @@ const COMMANDS: &[Command] = &[
         .example("doctor --backups /var/backups/etcd")
         .flags(doctor::FLAGS)
         .formats(&[Json, Simple, Table])
+        .of(OWN),
+    command(Cluster, "config show", |c| config::show::show(c).boxed())
+        .about("Shows the flags of all members side by side, and marks their differences")
+        .usage("[options]")
+        .example("config show --all")
+        .flags(config::show::FLAGS)
+        .formats(&[Json, Simple])
         .of(OWN),
     command(Cluster, "usage", |c| usage::usage(c).boxed())
         .about("Shows which prefixes and keys use the storage quota")

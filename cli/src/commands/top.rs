@@ -28,7 +28,7 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::uint("depth", "2", "number of path components after the prefix by which keys are grouped"),
     Flag::duration("interval", "2s", "duration of each sample, from 100ms to 1m"),
     Flag::uint("limit", "8", "number of clients and of prefixes to show (0 shows all)"),
-    Flag::string("sort", "calls", "column to sort by: calls, writes, errors, received or sent"),
+    Flag::string("sort", "calls", "column to sort by: calls, writes, errors, received, sent or time"),
 ];
 
 /// How long a sample waits for a member that has missed the previous one. No member counts during that time.
@@ -49,7 +49,7 @@ struct Source {
 pub(super) async fn top(context: &Context) -> Result<()> {
     let (request, args) = (request(context)?, &context.args);
     let sort = COLUMNS.iter().position(|column| column.flag == args.string("sort"));
-    let sort = sort.ok_or_else(|| Failure::bad_args("--sort must be calls, writes, errors, received or sent"))?;
+    let sort = sort.ok_or_else(|| Failure::bad_args("--sort must be calls, writes, errors, received, sent or time"))?;
     let or_all = |flag| usize::try_from(args.uint(flag)).ok().filter(|number| *number > 0).unwrap_or(usize::MAX);
     context.check_format()?;
     let is_text = context.printer.format == Format::Simple;

@@ -36,6 +36,8 @@ async fn a_call_or_login_that_a_learner_refuses_goes_to_the_next_endpoint() {
     for endpoints in [&voter.endpoint, &both] {
         let (_, output, error) = run(endpoints, &["--user=root:secret", "status"]);
         assert!(output.contains(" is healthy: 2 of 2 members respond."), "{output}{error}");
+        let (_, output, error) = run(endpoints, &["--user=root:secret", "config", "show", "-w", "json"]);
+        assert!(output.starts_with(r#"{"members":["default","second"],"missing":[]"#), "{output}{error}");
         let (_, output, error) = run(endpoints, &["--user=root:secret", "top", "--count=1", "--interval=100ms"]);
         assert!(output.starts_with("Per second on 2 members: "), "{output}{error}");
     }

@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_api::etcdserverpb as pb;
+use quorate_api::etcdserverpb::request_op::Request;
 use rustix::process::Signal;
 
-use super::command::{Going, OnTerminal, quoratectl, run};
+use super::command::{Going, OnTerminal, client, quoratectl, run};
 use super::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,6 +59,44 @@ async fn top_needs_root_and_names_writers_and_watchers() {
         seen += &top.lines.next().unwrap().unwrap();
     }
     assert!(!seen.contains("/other"), "{seen}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_few_scans_take_more_server_time_than_many_small_reads() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path()).await;
+    let client = client(&server.endpoint);
+    let op = |request| pb::RequestOp { request: Some(request) };
+    let put = |key: String| op(Request::RequestPut(pb::PutRequest { key: key.into(), ..Default::default() }));
+    for batch in 0..30 {
+        let success = (0..100).map(|number| put(format!("/scanned/{batch}-{number}"))).collect();
+        client.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap();
+    }
+    let small = pb::RangeRequest { key: "/small/1".into(), ..Default::default() };
+    // The filter makes the member visit every key, and leaves the reply empty.
+    let scan = pb::RangeRequest {
+        key: "/scanned/".into(),
+        range_end: "/scanned0".into(),
+        min_mod_revision: 999,
+        ..small.clone()
+    };
+    let read_only = vec![op(Request::RequestRange(scan)); 20];
+    let writing = [read_only.clone(), vec![put("/scanned/mark".to_owned())]].concat();
+    for success in [read_only, writing] {
+        let load = async {
+            loop {
+                client.txn(pb::TxnRequest { success: success.clone(), ..Default::default() }).await.unwrap();
+                for _ in 0..5 {
+                    client.range(small.clone()).await.unwrap();
+                }
+            }
+        };
+        let endpoint = server.endpoint.clone();
+        let words = ["top", "--sort=time", "--count=1", "--interval=500ms", "--depth=1", "-w", "json"];
+        let top = tokio::task::spawn_blocking(move || run(&endpoint, &words));
+        let (_, output, error) = tokio::select! { ended = top => ended.unwrap(), never = load => never };
+        assert!(output.contains(r#""prefixes":[{"name":"/scanned/""#), "{output}{error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -58,6 +58,12 @@ pub mod quorate {
         }
     }
 
+    pub mod flags {
+        pub mod v1 {
+            include!("generated/quorate.flags.v1.rs");
+        }
+    }
+
     pub mod overrides {
         pub mod v1 {
             include!("generated/quorate.overrides.v1.rs");

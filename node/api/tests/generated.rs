@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use prost::Message as _;
 
-const PROTOS: [&str; 14] = [
+const PROTOS: [&str; 15] = [
     "mvccpb/kv.proto",
     "authpb/auth.proto",
     "etcdserverpb/rpc.proto",
@@ -15,6 +15,7 @@ const PROTOS: [&str; 14] = [
     "v3electionpb/v3election.proto",
     "grpc/health/v1/health.proto",
     "quorate/archive/v1/archive.proto",
+    "quorate/flags/v1/flags.proto",
     "quorate/overrides/v1/overrides.proto",
     "quorate/peer/v1/peer.proto",
     "quorate/quota/v1/quota.proto",

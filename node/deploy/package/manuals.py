@@ -23,7 +23,7 @@ SUMMARIES = {
     "quorate-sim": "deterministic simulator of Quorate clusters",
 }
 SERVER_SECTIONS = r""".SH ENVIRONMENT
-You can also set each flag of a member, except \-\-version, with an environment variable.
+You can also set each flag of a member, except \-\-version and \-\-check\-config, with an environment variable.
 For example, ETCD_DATA_DIR sets \-\-data\-dir.
 .SH FILES
 .TP

@@ -23,7 +23,7 @@ command prints its own list with `--help`.
 
 ## quorate
 
-You can also set each flag except `--version` with an environment variable. For example, `ETCD_DATA_DIR` sets
+You can also set each flag except `--version` and `--check-config` with an environment variable. For example, `ETCD_DATA_DIR` sets
 `--data-dir`. [Configuration](configuration.md) describes the configuration file, and
 [Differences from etcd](differences.md#flags) lists the flags that behave differently.
 ";

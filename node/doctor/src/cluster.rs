@@ -11,14 +11,13 @@ use crate::Page;
 use crate::cause::{Cause, Problem, SHORT_OF_DISK, SHORT_OF_MEMORY};
 use crate::data_loss::DataLoss;
 use crate::expiry::WARNING_DAYS;
+use crate::syncs::Syncs;
 use crate::{kind, runbook};
 
 /// The largest tolerated clock difference between members. etcd warns at the same difference.
 const CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 /// How much slower than the fastest member a member may respond.
 const SLOW_ANSWER: Duration = Duration::from_millis(100);
-/// The largest tolerated p99 latency of WAL fsyncs. It equals the default heartbeat interval.
-const SLOW_SYNC_SECONDS: f64 = 0.1;
 /// A member that has used this percentage of its quota is short of space.
 const QUOTA_PERCENT: i64 = 80;
 /// The advice for a store that is full or nearly full.
@@ -90,8 +89,8 @@ pub struct Answer {
     pub took: Duration,
     /// Lower and upper bounds on how far the member's clock is ahead of the local clock, in seconds.
     pub clock: Option<(f64, f64)>,
-    /// The p99 latency of WAL fsyncs since the member started, in seconds.
-    pub sync_seconds: Option<f64>,
+    /// The speed of the member's disk.
+    pub syncs: Option<Syncs>,
     /// The Quorate version, or `None` for etcd and for an endpoint that serves no HTTP.
     pub quorate: Option<String>,
     /// Whether the member has shown by gRPC that it runs Quorate. Use [`Answer::runs_quorate`].
@@ -134,7 +133,7 @@ impl Answer {
 
     /// Takes the disk's latency from `/metrics`, and the quota if the status lacks it.
     pub fn read_metrics(&mut self, page: &Page) {
-        self.sync_seconds = quantile(page, "etcd_disk_wal_fsync_duration_seconds", 0.99);
+        self.syncs = Syncs::of(page);
         if self.status.db_size_quota == 0 {
             self.status.db_size_quota = page.metric("etcd_server_quota_backend_bytes").unwrap_or(0.0) as i64;
         }
@@ -316,9 +315,8 @@ fn diagnose_cluster(cluster: &Cluster) -> Vec<Finding> {
             let problem = format!("responds in {took} ms, while the fastest member responds in {fastest} ms");
             add(member, kind::SLOW_MEMBER, problem, "check the member's CPU and network");
         }
-        if let Some(seconds) = answer.sync_seconds.filter(|seconds| *seconds > SLOW_SYNC_SECONDS) {
-            let problem = format!("has a slow disk: the p99 latency of WAL fsyncs is about {seconds} s");
-            add(member, kind::SLOW_DISK, problem, "move the data directory to a faster, dedicated disk");
+        if let Some(Cause { kind, problem, advice }) = answer.syncs.and_then(Syncs::cause) {
+            add(member, kind, problem, &advice);
         }
         if let Some(percent) = quota_percent(answer).filter(|percent| *percent >= QUOTA_PERCENT) {
             let problem = format!("has used {percent}% of its storage quota");
@@ -430,18 +428,6 @@ fn clock_difference<'a>(answers: &'a [(String, &Answer)]) -> Option<(&'a str, &'
     (difference > CLOCK_DIFFERENCE.as_secs_f64()).then_some((ahead, behind, difference))
 }
 
-/// Estimates the quantile `part` of a Prometheus histogram as the upper bound of the bucket that contains it. Returns
-/// `None` if the histogram is missing or empty.
-fn quantile(metrics: &Page, histogram: &str, part: f64) -> Option<f64> {
-    let name = format!("{histogram}_bucket");
-    let buckets: Vec<(f64, f64)> =
-        metrics.series(&name).filter_map(|bucket| Some((bucket.label("le").parse().ok()?, bucket.value))).collect();
-    let total = buckets.last()?.1;
-    let found = buckets.iter().position(|(_, count)| total > 0.0 && *count >= total * part)?;
-    // For the `+Inf` bucket, use the last finite bound.
-    Some(if buckets[found].0.is_finite() { buckets[found].0 } else { buckets.get(found.checked_sub(1)?)?.0 })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -484,7 +470,6 @@ mod tests {
         assert_eq!(after(|it| it.status.errors = vec![diverged.into()]), of_m2("excluded"));
         assert_eq!(after(|it| it.has_caught_up = false), of_m2("lagging"));
         assert_eq!(after(|it| it.took = Duration::from_millis(101)), of_m2("slow-member"));
-        assert_eq!(after(|it| it.sync_seconds = Some(0.256)), of_m2("slow-disk"));
         assert_eq!(after(|it| it.certificate_days = Some(29)), of_m2("certificate"));
         assert_eq!(after(|it| it.certificate_days = Some(30)), []);
         let full = |it: &mut Answer| (it.status.db_size, it.status.db_size_quota) = (80, 100);
@@ -589,16 +574,5 @@ mod tests {
     fn space_is_freed_by_deleting_first() {
         assert!(free_space(Some(7)).starts_with("del unneeded keys, compaction 7 "));
         assert!(free_space(None).contains("compaction REVISION"));
-    }
-
-    #[test]
-    fn quantiles_are_the_limits_of_buckets() {
-        let of = |text: &str, part| quantile(&Page { text: text.to_owned(), date: None }, "h", part);
-        let metrics = "h_bucket{le=\"0.1\"} 90\nh_bucket{le=\"0.2\"} 98\nh_bucket{le=\"+Inf\"} 100\nh_count 100\n";
-        assert_eq!(of(metrics, 0.9), Some(0.1));
-        assert_eq!(of(metrics, 0.95), Some(0.2));
-        assert_eq!(of(metrics, 0.99), Some(0.2));
-        assert_eq!(of("h_bucket{le=\"+Inf\"} 0\n", 0.99), None);
-        assert_eq!(of("", 0.99), None);
     }
 }

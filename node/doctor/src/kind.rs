@@ -61,7 +61,8 @@ pub const PREFIX_QUOTA: &str = "prefix-quota";
 pub const LAGGING: &str = "lagging";
 /// A member responds 100 ms more slowly than another member.
 pub const SLOW_MEMBER: &str = "slow-member";
-/// Since the member started, 1% of its log syncs have taken more than 100 ms.
+/// In the last minute, log syncs of over 100 ms were more than 1% of a member's syncs and at least three, or most of them,
+/// or took 3 s in total. With etcd, the syncs during the check count.
 pub const SLOW_DISK: &str = "slow-disk";
 /// The leader cannot send the writes to the other members as fast as they arrive.
 pub const SLOW_LINK: &str = "slow-link";
@@ -72,6 +73,10 @@ pub const CLOCK: &str = "clock";
 pub const VERSIONS: &str = "versions";
 /// Members have different values of `--quota-backend-bytes`.
 pub const UNEQUAL_QUOTAS: &str = "unequal-quotas";
+/// Members differ in a flag that clients notice, such as a limit, a timeout, the retention or the trusted CAs.
+pub const UNEQUAL_FLAGS: &str = "unequal-flags";
+/// A member has a flag that can lose data or bypass a protection, such as `--unsafe-no-fsync` or `--cors='*'`.
+pub const UNSAFE_FLAG: &str = "unsafe-flag";
 /// The cluster has an even number of voters.
 pub const EVEN_VOTERS: &str = "even-voters";
 /// The archive is behind, has a failing task or a new gap, or lacks the keys of an encrypted timeline. Or the members

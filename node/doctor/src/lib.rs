@@ -10,6 +10,7 @@ pub mod checkup;
 pub mod cluster;
 pub mod data_loss;
 pub mod expiry;
+pub mod flags;
 pub mod kind;
 pub mod migration;
 mod page;
@@ -18,6 +19,7 @@ mod quotas;
 pub mod reports;
 mod runbook;
 pub mod setup;
+pub mod syncs;
 
 pub use self::cause::Cause;
 pub use self::cluster::{Answer, Cluster, Examined, Finding, Member, Trouble, diagnose, free_space};

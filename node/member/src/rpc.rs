@@ -159,6 +159,7 @@ rpcs! {
     RestoreStatus(restore::RestoreStatusRequest) => READ.outdates(Permissions),
 
     Sample = "/quorate.traffic.v1.Traffic/Sample" => READ.unmeasured(),
+    ListFlags = "/quorate.flags.v1.Flags/ListFlags" => READ.json(&["quorate/flags"]).unmeasured(),
 
     ArchiveBase = "/quorate.archive.v1.Archive/ArchiveBase" => WRITE.unmeasured(),
     ArchiveExpire = "/quorate.archive.v1.Archive/ArchiveExpire" => WRITE.unmeasured(),

@@ -15,10 +15,12 @@ mod gates;
 mod help;
 mod host;
 mod legacy;
+mod listing;
 mod memory_budget;
 mod memory_limit;
 mod overridden;
 mod protection;
+mod risks;
 mod spelling;
 mod strength;
 pub mod table;
@@ -45,6 +47,7 @@ pub(crate) use self::memory_limit::{MemoryLimit, sizes};
 pub(crate) use self::overridden::overridden_flags;
 pub use self::tls::Tls;
 use crate::auth::JwtOptions;
+use crate::flag_list::FlagList;
 use crate::http::HttpOptions;
 use crate::listener::Tuning;
 pub(crate) use crate::migration::MigrationFlags;
@@ -207,6 +210,8 @@ pub struct MemberConfig {
     pub(crate) log_outputs: Vec<LogOutput>,
     /// The file that this configuration was read from, if any. (etcd: `--config-file`)
     pub config_file: Option<PathBuf>,
+    /// The flags as `quoratectl config show` lists them.
+    pub(crate) flags: FlagList,
     /// Warnings to log once logging has started.
     pub warnings: Vec<String>,
 }

@@ -10,6 +10,7 @@ mod catch_up;
 mod concurrency;
 mod describe;
 pub mod exchange;
+mod flags;
 mod format;
 mod health;
 mod measured;
@@ -63,6 +64,7 @@ pub use self::timed::SlowRequests;
 use crate::archive::Orders;
 use crate::auth::Authenticator;
 use crate::auth::v2::Passwords;
+use crate::flag_list::FlagList;
 use crate::listener::not_found;
 use crate::migration::Migration;
 use crate::runtime::Member;
@@ -86,6 +88,7 @@ pub struct Server {
     pub spans: Option<Spans>,
     /// Delays or rejects calls while the member starts or stops.
     pub catch_up: Arc<CatchUp>,
+    pub(crate) flags: FlagList,
     pub(crate) resources: Resources,
     pub(crate) memory: Arc<MemoryUse>,
     pub(crate) migration: Arc<Migration>,
@@ -157,10 +160,11 @@ pub fn router(server: Arc<Server>) -> Router {
     }
 }
 
-/// Returns the routes of the streaming methods and of the lock, election, traffic, archive and health services.
+/// Returns the routes of the streaming methods and of the lock, election, traffic, flags, archive and health services.
 fn other_routes(server: &Arc<Server>) -> Router {
     let mut router = concurrency::routes(Router::new(), server);
     router = traffic::routes(router, server);
+    router = flags::routes(router, server);
     router = archive::routes(router, server);
     router = metering::charge_replies(router, &server.resources);
     // The remaining handlers charge their own replies, or send only a few bytes.

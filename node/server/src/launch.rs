@@ -55,6 +55,8 @@ use crate::v2::{self, V2};
 
 mod ages;
 mod archived;
+mod check;
+mod check_certificates;
 mod configure;
 mod corruption;
 mod disk_space;
@@ -71,6 +73,7 @@ mod setup;
 mod sizing;
 mod status_line;
 
+pub(crate) use check::check_config;
 use observer::Reporter;
 use open::{Opened, Recovered};
 use ports::Ports;
@@ -161,7 +164,8 @@ pub fn launch_member(config: &MemberConfig, is_excluded: bool) -> Launching<'_> 
     Box::pin(start(config, is_excluded))
 }
 
-/// Runs the steps of a start. Their order decides which error an operator sees first.
+/// Runs the steps of a start. Their order decides which error an operator sees first. A step that reads a file of the
+/// configuration also belongs in [`check_config`].
 async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, LaunchError> {
     let authenticator = Authenticator::new(config.bcrypt_cost, tokens(config)?);
     config.audit.iter().try_for_each(audit::Options::check).map_err(io::Error::other)?;
@@ -224,6 +228,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         .map(|archiver| archiver.start(id, [cluster, flagged_cluster], awaits_restore, member.clone(), &metrics));
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
+        flags: config.flags.clone(),
         resources,
         memory,
         migration,

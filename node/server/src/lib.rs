@@ -17,6 +17,7 @@
 //! | [`runtime`] | the threads that run the driver, the log writer and the applier |
 //! | `migration` | the progress of a migration from a running etcd |
 //! | [`listener`], [`auth`], [`telemetry`] | connections; passwords and tokens; logs, metrics and traces |
+//! | `flag_list` | the flags as `quoratectl config show` receives them |
 //! | [`http2`] | frames, header compression and the prefix of a gRPC message |
 
 // `println!` and `eprintln!` panic on a closed pipe.
@@ -30,6 +31,7 @@ mod archive;
 pub mod auth;
 pub mod config;
 pub mod console;
+mod flag_list;
 pub mod grpc;
 pub mod http;
 pub mod http2;

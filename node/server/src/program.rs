@@ -1,5 +1,6 @@
 //! A member as a process. It parses the command line, runs a member with [`launch`], and handles signals.
 
+mod check;
 pub mod entry_point;
 mod failure;
 mod next_step;
@@ -42,7 +43,8 @@ fn refuse_encoding(error: impl Display) -> ExitCode {
     ExitCode::from(2)
 }
 
-/// Runs a member with `args` and the environment of this process, or prints the help or the version.
+/// Runs a member with `args` and the environment of this process, checks its configuration, or prints the help or
+/// the version.
 pub fn run_member(args: &[String]) -> ExitCode {
     let mut env = match argv::variables(std::env::vars_os(), "ETCD_") {
         Ok(env) => env,
@@ -53,6 +55,7 @@ pub fn run_member(args: &[String]) -> ExitCode {
     let mut warnings = Vec::new();
     match CommandLine::parse_noting(args, &env, &mut warnings) {
         Ok(CommandLine::Serve(config)) => serve(&config),
+        Ok(CommandLine::Check(config)) => check::run(&config),
         Ok(CommandLine::Version) => {
             let (os, arch) = (std::env::consts::OS, go_arch());
             print(format_args!("etcd Version: {ETCD_VERSION}"));

@@ -82,6 +82,8 @@ pub trait Peers: Send + 'static {
 pub trait Observer: Send + Sync + 'static {
     /// Role, term, leader or recovery state changed.
     fn changed(&self, status: &raft::Status);
+    /// A sync of the log has begun.
+    fn syncing(&self, began: std::time::Instant);
     /// A log write took `write`, and its sync took `sync`. `written_bytes` is the total written since startup.
     fn synced(&self, write: Duration, sync: Duration, written_bytes: u64);
     /// The applier finished a turn. `counts` describes its work, and `reports` are its messages to the driver.

@@ -4,6 +4,7 @@
 //! In a static build, this package also links `static_nss.c`, which stops glibc from loading NSS plugins. Every program that is
 //! released as a static binary must therefore use this package.
 
+pub mod access;
 mod address;
 pub mod argv;
 pub mod bounded;

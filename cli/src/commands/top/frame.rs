@@ -19,16 +19,21 @@ pub(super) struct Column {
     field: &'static str,
 }
 
-pub(super) const COLUMNS: [Column; 5] = [
+pub(super) const COLUMNS: [Column; 6] = [
     Column { flag: "calls", header: "CALLS/S", field: "calls" },
     Column { flag: "writes", header: "WRITES/S", field: "writes" },
     Column { flag: "errors", header: "ERRORS/S", field: "errors" },
     Column { flag: "received", header: "RECV/S", field: "received_bytes" },
     Column { flag: "sent", header: "SENT/S", field: "sent_bytes" },
+    Column { flag: "time", header: "TIME/S", field: "server_microseconds" },
 ];
+/// The index of the server time in [`COLUMNS`].
+const TIME: usize = 5;
+/// The heading names the client with the most server time, if it has this many microseconds per second.
+const NOTABLE_TIME: f64 = 50_000.0;
 
 /// With these widths, a line has 80 columns.
-const NAME_WIDTH: usize = 35;
+const NAME_WIDTH: usize = 26;
 const NUMBER_WIDTH: usize = 8;
 
 /// The rate per second of each of [`COLUMNS`].
@@ -39,6 +44,8 @@ struct Rates([f64; COLUMNS.len()]);
 struct Ranking {
     rows: Vec<(Vec<u8>, Rates)>,
     others: Rates,
+    /// The name with the most server time, even if it is not among the rows.
+    costliest: Option<(Vec<u8>, Rates)>,
 }
 
 /// The output for one interval.
@@ -54,7 +61,7 @@ pub(super) struct Frame {
 }
 
 fn columns(counts: &Counts) -> [u64; COLUMNS.len()] {
-    [counts.calls, counts.writes, counts.errors, counts.received_bytes, counts.sent_bytes]
+    [counts.calls, counts.writes, counts.errors, counts.received_bytes, counts.sent_bytes, counts.server_microseconds]
 }
 
 fn total(sample: &SampleResponse) -> [u64; COLUMNS.len()] {
@@ -71,12 +78,12 @@ impl Rates {
     }
 
     fn cells(self) -> [String; COLUMNS.len()] {
-        let [calls, writes, errors, received, sent] = self.0;
+        let [calls, writes, errors, received, sent, time] = self.0;
         // A single call in a long interval must not look like none.
         let count =
             |rate: f64| if 0.0 < rate && rate < 9.95 { format!("{:.1}", rate.max(0.1)) } else { format!("{rate:.0}") };
         let size = |rate: f64| go::format_size(rate.ceil() as u64);
-        [count(calls), count(writes), count(errors), size(received), size(sent)]
+        [count(calls), count(writes), count(errors), size(received), size(sent), format!("{} ms", count(time / 1e3))]
     }
 
     fn json(self) -> impl Serialize {
@@ -96,9 +103,10 @@ impl Ranking {
             others.add(Rates::of(unnamed, sample));
         }
         let mut rows = Vec::from_iter(named);
+        let costliest = rows.iter().max_by(|(_, a), (_, b)| a.0[TIME].total_cmp(&b.0[TIME])).cloned();
         rows.sort_by(|(_, a), (_, b)| b.0[sort].total_cmp(&a.0[sort]));
         rows.drain(limit.min(rows.len())..).for_each(|(_, rates)| others.add(rates));
-        Self { rows, others }
+        Self { rows, others, costliest }
     }
 
     fn lines(&self, title: &str) -> Vec<String> {
@@ -137,11 +145,15 @@ impl Frame {
             (members, 0) => format!("{members} members"),
             (members, missing) => format!("{members} of {} members", members + missing),
         };
-        let [calls, _, _, received, sent] = self.total.cells();
+        let [calls, _, _, received, sent, time] = self.total.cells();
         let heading = format!("Per second on {members}: {calls} calls, {received} received, {sent} sent.");
-        let problems = sentences(self.missing.iter().map(|problem| format!("{problem}.")).collect());
+        let costliest = self.clients.costliest.iter().filter(|(_, rates)| rates.0[TIME] >= NOTABLE_TIME);
+        let costliest = costliest.map(|(name, rates)| {
+            format!("{} takes the most server time: {} of {time}.", String::from_utf8_lossy(name), rates.cells()[TIME])
+        });
+        let notes = sentences(costliest.chain(self.missing.iter().map(|problem| format!("{problem}."))).collect());
         let holders = self.holders.lines(NAME_WIDTH);
-        [vec![heading], problems, self.clients.lines("CLIENT"), self.prefixes.lines("PREFIX"), holders].concat()
+        [vec![heading], notes, self.clients.lines("CLIENT"), self.prefixes.lines("PREFIX"), holders].concat()
     }
 }
 
@@ -174,6 +186,7 @@ mod tests {
             name: name.into(),
             calls,
             sent_bytes: 1000 * calls,
+            server_microseconds: 600 * calls,
             ..Counts::default()
         };
         let holder = |name: &'static str, watchers| Holder {
@@ -192,19 +205,20 @@ mod tests {
         };
         let frame = Frame::new(&[sample(1_000_000), sample(2_000_000)], vec!["m3 does not respond".to_owned()], 0, 2);
         let expected = r"Per second on 2 of 3 members: 150 calls, 0 B received, 150 kB sent.
+user:\x1b takes the most server time: 90 ms of 90 ms.
 m3 does not respond.
 
-CLIENT                               CALLS/S WRITES/S ERRORS/S   RECV/S   SENT/S
-user:\x1b                                150        0        0      0 B   150 kB
+CLIENT                      CALLS/S WRITES/S ERRORS/S   RECV/S   SENT/S   TIME/S
+user:\x1b                       150        0        0      0 B   150 kB    90 ms
 
-PREFIX                               CALLS/S WRITES/S ERRORS/S   RECV/S   SENT/S
-/b/                                      135        0        0      0 B   135 kB
-(no key)                                 9.0        0        0      0 B   9.0 kB
-(others)                                 6.0        0        0      0 B   6.0 kB
+PREFIX                      CALLS/S WRITES/S ERRORS/S   RECV/S   SENT/S   TIME/S
+/b/                             135        0        0      0 B   135 kB    81 ms
+(no key)                        9.0        0        0      0 B   9.0 kB   5.4 ms
+(others)                        6.0        0        0      0 B   6.0 kB   3.6 ms
 
-HELD BY                                   CONNECTIONS  STREAMS WATCHERS   LEASES
-b                                                   2        4     1800        6
-a                                                   2        4        2        6";
+HELD BY                          CONNECTIONS  STREAMS WATCHERS   LEASES
+b                                          2        4     1800        6
+a                                          2        4        2        6";
         assert_eq!(frame.lines().join("\n"), expected);
     }
 }

@@ -29,6 +29,10 @@ pub struct Counts {
     /// The size of replies and of watch events.
     #[prost(uint64, tag = "6")]
     pub sent_bytes: u64,
+    /// The time that the member's threads worked on the calls. Waiting for a turn or for consensus does not count, except
+    /// in a write that has read or deleted many keys.
+    #[prost(uint64, tag = "7")]
+    pub server_microseconds: u64,
 }
 /// The things that one client keeps open on a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -60,7 +60,7 @@ pub(super) fn parse(args: &Args) -> Result<Vec<String>, UsageError> {
     }
     let reason = match CommandLine::parse(&checked, &BTreeMap::new()) {
         Ok(CommandLine::Serve(_)) => return Ok(flags),
-        Ok(_) => "with --help or --version, a member would not start".to_owned(),
+        Ok(_) => "with --help, --version or --check-config, a member would not start".to_owned(),
         Err(error) => error.message,
     };
     Err(UsageError::MemberFlags(reason))

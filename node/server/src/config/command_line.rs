@@ -7,7 +7,9 @@ use quorate_etcd::config_error::ConfigError;
 use quorate_system::secrets::{has_private_key, redact};
 
 use super::from_flags::{BCRYPT_COST, REQUEST_BYTES_MAX, directories};
-use super::{DefaultHost, HoldsMember, MemberConfig, addresses, archive, file, flags, legacy, protection, tls};
+use super::{
+    DefaultHost, HoldsMember, MemberConfig, addresses, archive, file, flags, legacy, listing, protection, tls,
+};
 
 /// The action that the command line requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +17,8 @@ use super::{DefaultHost, HoldsMember, MemberConfig, addresses, archive, file, fl
 pub enum CommandLine {
     /// Start a member with this configuration.
     Serve(Box<MemberConfig>),
+    /// Check this configuration and its files, and start nothing.
+    Check(Box<MemberConfig>),
     /// Print the version.
     Version,
     /// Print the help text.
@@ -51,6 +55,11 @@ impl CommandLine {
             flags::Action::Help => return Ok(Self::Help),
             flags::Action::Version => return Ok(Self::Version),
             flags::Action::Serve => {}
+        }
+        let is_check = flags.bool("check-config");
+        // Ignoring it would start a member that was meant to be checked.
+        if env.get("ETCD_CHECK_CONFIG").is_some_and(|value| !value.trim().is_empty()) {
+            return Err(ConfigError::invalid("unset ETCD_CHECK_CONFIG, and pass --check-config on the command line"));
         }
         let env = &archive::without_package(env, warnings)?;
         let file = match flags.text("config-file") {
@@ -120,7 +129,8 @@ impl CommandLine {
         }
         warnings.extend(tls::warnings(&config, &flags));
         config.warnings.extend(warnings.iter().map(|warning| redact(warning)));
-        Ok(Self::Serve(Box::new(config)))
+        config.flags = listing::list(&flags, &config);
+        Ok(if is_check { Self::Check(Box::new(config)) } else { Self::Serve(Box::new(config)) })
     }
 }
 

@@ -1,5 +1,9 @@
 //! The definition of one server flag, and the constructors that the table in `config/table.rs` uses.
 
+use quorate_api::quorate::flags::v1::Scope;
+
+use super::risks::Risk;
+
 /// The flags that belong to one topic.
 pub struct Group {
     /// The group's heading.
@@ -21,7 +25,31 @@ pub struct Flag {
     pub default: &'static str,
     pub(super) support: Support,
     pub(super) protection: Protection,
+    pub(super) review: Review,
     about: &'static str,
+}
+
+/// How `quoratectl config show` and `doctor` treat a flag.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Review {
+    pub(super) scope: Scope,
+    pub(super) compared: Compared,
+    /// Whether the whole value is hidden.
+    pub(super) is_secret: bool,
+    pub(super) risk: Option<Risk>,
+}
+
+/// The part of a flag that is compared between members.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Compared {
+    /// The value in effect.
+    Value,
+    /// Whether the flag has a value.
+    Presence,
+    /// The contents of the file that the flag names.
+    Contents,
+    /// The value, and the key that signs tokens.
+    TokenKey,
 }
 
 /// How a flag protects data or access. The server refuses to ignore a setting if the result would be weaker.
@@ -152,6 +180,36 @@ impl Flag {
         self.protection.is_for_empty_member = true;
         self
     }
+
+    /// Marks a flag whose value clients notice, so that `doctor` reports members that differ.
+    pub(super) const fn shared(mut self) -> Self {
+        self.review.scope = Scope::Shared;
+        self
+    }
+
+    /// Marks a flag of which each member has its own value, so that `config show` marks no difference.
+    pub(super) const fn own(mut self) -> Self {
+        self.review.scope = Scope::Own;
+        self
+    }
+
+    /// Sets [`Review::compared`].
+    pub(super) const fn by(mut self, compared: Compared) -> Self {
+        self.review.compared = compared;
+        self
+    }
+
+    /// Sets [`Review::is_secret`].
+    pub(super) const fn secret(mut self) -> Self {
+        self.review.is_secret = true;
+        self
+    }
+
+    /// Sets [`Review::risk`].
+    pub(super) const fn risky(mut self, risk: Risk) -> Self {
+        self.review.risk = Some(risk);
+        self
+    }
 }
 
 impl Kind {
@@ -183,7 +241,8 @@ pub(super) const fn served(
     about: &'static str,
 ) -> Flag {
     let protection = Protection { stronger, alternatives: &[], prerequisites: &[], is_for_empty_member: false };
-    Flag { name, kind, default, support: Support::Served, protection, about }
+    let review = Review { scope: Scope::Tuning, compared: Compared::Value, is_secret: false, risk: None };
+    Flag { name, kind, default, support: Support::Served, protection, review, about }
 }
 
 /// Defines a flag that is ignored with a warning.

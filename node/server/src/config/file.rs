@@ -84,6 +84,9 @@ enum FileError {
     /// The field is the beginning of the text.
     #[error("expected keys with values, such as \"name: m1\", but found {0:?}")]
     RootIsText(String),
+    /// Ignoring the key would start a member that was meant to be checked.
+    #[error("remove the key check-config, and pass --check-config on the command line")]
+    CheckConfig,
     #[error("{key}: expected {expected}, but found {found}")]
     WrongType { key: String, expected: &'static str, found: String },
     #[error("{key}: invalid value {value:?}: {reason}")]
@@ -155,6 +158,7 @@ impl Reader<'_> {
                 continue;
             }
             match flag(&key) {
+                Some(("check-config", _)) => return Err(FileError::CheckConfig),
                 // etcd enforces the default, so it does not validate this value in a file.
                 Some((name @ "v2-deprecation", _)) => self.flags.set(name, "write-only").expect("it is the default"),
                 Some((name, _)) if matches!(value, Node::Scalar(text) if AS_DEFAULT.contains(&(name, text))) => {}

@@ -2,9 +2,10 @@
 //!
 //! The command line has the syntax of Go's package `flag`. The flags are defined in `config/table.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_api::quorate::flags::v1::Source;
 use quorate_etcd::config_error::{ConfigError, Mistake};
 use quorate_etcd::go::{self, DurationError, NumberError};
 use quorate_etcd::initial_cluster::{parse_url, parts};
@@ -15,6 +16,9 @@ use super::definition::{Flag, Kind, Support};
 use super::gates::{self, GateError};
 use super::protection::Skipped;
 use super::table::find;
+
+/// The flags that replace the start by another action. Only the command line can set them.
+pub(super) const ACTIONS: [&str; 2] = ["check-config", "version"];
 
 /// Why a flag cannot have a value. Except for `NegativeDuration`, the messages are those of Go and etcd.
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +70,8 @@ pub(super) struct Flags {
     given: BTreeMap<&'static str, String>,
     /// The items of values that were given as YAML lists. They are kept separately because an item can contain commas.
     lists: BTreeMap<&'static str, Vec<String>>,
+    /// The flags whose values come from environment variables.
+    of_variables: BTreeSet<&'static str>,
     /// Whether the values come from a configuration file.
     pub(super) is_file: bool,
     /// The text of that file without its comments, including the keys that were ignored.
@@ -108,7 +114,8 @@ impl Flags {
             let value = match (value, flag.kind) {
                 (Some(value), _) => value,
                 (None, Kind::Bool | Kind::Any) => "true".to_owned(),
-                (None, _) => match rest.next() {
+                // After an unset shell variable, a check would otherwise start the member.
+                (None, _) => match rest.next().filter(|value| !asks_for_check(value)) {
                     Some(value) => {
                         self.skip_if_flag(name, value);
                         value.clone()
@@ -194,6 +201,9 @@ impl Flags {
         if !self.is_set(to) {
             self.given.insert(to, self.text(from).to_owned());
             self.lists.extend(self.lists.get(from).cloned().map(|parts| (to, parts)));
+            if self.of_variables.contains(from) {
+                self.of_variables.insert(to);
+            }
         }
     }
 
@@ -213,7 +223,7 @@ impl Flags {
         }
         for (variable, value) in env.range("ETCD_".to_owned()..).take_while(|(name, _)| name.starts_with("ETCD_")) {
             let name = variable["ETCD_".len()..].to_lowercase().replace('_', "-");
-            let Some(flag) = find(&name).filter(|_| name != "version") else {
+            let Some(flag) = find(&name).filter(|_| !ACTIONS.contains(&name.as_str())) else {
                 if !KNOWN.contains(&variable.as_str()) {
                     self.skip_variable(variable, value, "which is unknown");
                     warnings
@@ -236,6 +246,7 @@ impl Flags {
                 let error = ConfigError::invalid(format!("invalid value {value:?} for {variable}: {why}"));
                 return Err(error.about(Mistake::Value(flag.name, value.into())));
             }
+            self.of_variables.insert(flag.name);
         }
         Ok(())
     }
@@ -273,6 +284,15 @@ impl Flags {
 
     pub(super) fn is_set(&self, name: &str) -> bool {
         self.given.contains_key(name)
+    }
+
+    pub(super) fn source(&self, name: &str) -> Source {
+        match self.is_set(name) {
+            false => Source::Default,
+            true if self.is_file => Source::File,
+            true if self.of_variables.contains(name) => Source::Variable,
+            true => Source::CommandLine,
+        }
     }
 
     pub(super) fn differs_from_default(&self, name: &str) -> bool {
@@ -317,6 +337,10 @@ impl Flags {
         }
         parse_urls(self.text(name)).expect("values are checked when they are given")
     }
+}
+
+fn asks_for_check(arg: &str) -> bool {
+    arg.starts_with('-') && arg.trim_start_matches('-').split('=').next() == Some("check-config")
 }
 
 /// Checks that `value` matches the type of `flag`.

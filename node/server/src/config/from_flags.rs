@@ -19,6 +19,7 @@ use super::{
     flags, gates,
 };
 use crate::auth::JwtOptions;
+use crate::flag_list::FlagList;
 use crate::http::{BrowserAccess, DebugPages, HttpOptions};
 use crate::listener::Tuning;
 use crate::telemetry::activity::audit;
@@ -123,6 +124,7 @@ impl MemberConfig {
             log_format: log_format(flags)?,
             log_outputs: log_outputs(flags)?,
             config_file: None,
+            flags: FlagList::default(),
             warnings,
         })
     }

@@ -11,6 +11,9 @@ pub(crate) const USAGE_TEXT: &str = "Usage:
   quorate [flags]
     Start a Quorate member, which serves etcd's clients.
 
+  quorate --check-config [flags]
+    Check a member's flags, files and certificates, and start nothing.
+
   quorate dev [flags]
     Start a local cluster with a web console, for learning and development.
 
@@ -38,7 +41,8 @@ pub(crate) const FLAGS_TEXT: &str = {
 };
 
 const FOOTER: &str = "\
-You can set each flag except --version with an environment variable. For example, ETCD_DATA_DIR sets --data-dir.
+You can set each flag except --version and --check-config with an environment variable. For example,
+ETCD_DATA_DIR sets --data-dir.
 ";
 
 /// Descriptions are wrapped to this many columns.

@@ -1,6 +1,7 @@
 //! The table of the server's flags: every flag of etcd 3.4 to 3.7, with its type, default and description.
 //!
 //! The row of a flag that takes effect also states which of two values protects data or access better, if either does.
+//! For `quoratectl config show` and `doctor`, it states whether members may differ, and whether a value is secret or unsafe.
 //!
 //! The parser, `quorate --help` and `docs/reference/server-flags.md` are all derived from this table.
 //!
@@ -8,6 +9,7 @@
 //!
 //! In descriptions, put values and paths in backticks, but not flags.
 
+use super::definition::Compared::{Contents, Presence, TokenKey};
 use super::definition::Kind::{Bool, Days, Duration, Gates, Int, OneOf, Text, Uint, Uint32, Urls};
 use super::definition::Stronger::{
     Encrypted, FewerAllowed, FewerExceptions, FewerSuites, Higher, Longer, MoreRecipients, Neither, Occupied, Off, On,
@@ -16,6 +18,7 @@ use super::definition::Stronger::{
 use super::definition::{
     Flag, Group, Successor, group, ignored, obsolete, removed, renamed, replaced, served, unneeded,
 };
+use super::risks;
 
 /// Returns the flag with this name, which has no leading dashes.
 pub(crate) fn find(name: &str) -> Option<&'static Flag> {
@@ -34,18 +37,21 @@ const TLS: &[&str] = &["cert-file", "auto-tls", "peer-cert-file", "peer-auto-tls
 pub const GROUPS: &[Group] = &[
     group("Member", "", &[
         served("name", Text, "default", Neither,
-            "The name of this member. In a new cluster, it must match this member's entry in --initial-cluster."),
+            "The name of this member. In a new cluster, it must match this member's entry in --initial-cluster.").own(),
         served("data-dir", Text, "", Occupied,
             "The directory that holds this member's data. The default is `NAME.etcd` in the working directory, \
              where NAME is the value of --name.")
-            .while_empty(),
+            .while_empty().own(),
         served("wal-dir", Text, "", Neither,
             "A separate directory for the write-ahead log, for example on a dedicated disk. By default, the log is \
-             in the data directory."),
+             in the data directory.").own(),
         served("config-file", Text, "", Neither,
             "A YAML or JSON file that contains the configuration. If this flag is set, all other flags and \
              environment variables are ignored. The server does not start if one of those asks for more protection \
              than the file gives."),
+        served("check-config", Bool, "false", Neither,
+            "Check the other flags, and the files and certificates that they name, and exit. The check opens no port \
+             and writes nothing, so it is safe beside a running member."),
         served("version", Bool, "false", Neither,
             "Print the version and exit."),
     ]),
@@ -54,45 +60,45 @@ pub const GROUPS: &[Group] = &[
         served("listen-client-urls", Urls, "http://localhost:2379", Encrypted,
             "The URLs on which to listen for clients. If you set this flag, you must also set \
              --advertise-client-urls, except in a configuration file. With --cert-file or --auto-tls, both defaults \
-             use `https`."),
+             use `https`.").own(),
         served("advertise-client-urls", Urls, "http://localhost:2379", Neither,
             "The client URLs that this member publishes in the member list. If you keep the default and listen on \
-             0.0.0.0, the machine's own address is published."),
+             0.0.0.0, the machine's own address is published.").own(),
         served("listen-peer-urls", Urls, "http://localhost:2380", Encrypted,
-            "The URLs on which to listen for other members."),
+            "The URLs on which to listen for other members.").own(),
         served("initial-advertise-peer-urls", Urls, "http://localhost:2380", Neither,
             "The URLs that other members use to connect to this member. If you keep the default and listen on \
-             0.0.0.0, the machine's own address is used."),
+             0.0.0.0, the machine's own address is used.").own(),
         served("listen-client-http-urls", Urls, "", Encrypted,
             "Separate URLs for HTTP requests, such as the JSON gateway and health checks. If this flag is set, the \
-             client URLs serve only gRPC."),
+             client URLs serve only gRPC.").own(),
         served("listen-metrics-urls", Urls, "", Neither,
-            "Additional URLs that serve metrics and health checks."),
+            "Additional URLs that serve metrics and health checks.").own(),
     ]),
     group("Cluster membership", "See docs/operations/cluster.md for how to start a cluster and add members.", &[
         served("initial-cluster", Text, "default=http://localhost:2380", Several,
             "The members of the cluster at its first start, as `name=URL,name=URL`. If this flag is not set, the \
              cluster consists of this member with its advertised peer URLs. To join a running cluster, one of its members \
              is enough.")
-            .or(BOOTSTRAP).while_empty(),
+            .or(BOOTSTRAP).while_empty().own(),
         served("initial-cluster-state", OneOf(&["new", "existing"]), "new", Value("existing"),
             "Use `new` to bootstrap a cluster, or `existing` to join a running cluster.")
-            .while_empty(),
+            .while_empty().own(),
         served("initial-cluster-token", Text, "etcd-cluster", Neither,
             "A string that makes the IDs of a new cluster and its members unique, even if another cluster uses the \
              same URLs."),
         served("initial-cluster-majority", Bool, "false", Off,
             "Bootstrap the cluster once a majority of its members has started, instead of waiting for all of them. \
              Until all members have joined, the loss of one disk can lose all data.")
-            .while_empty(),
+            .while_empty().risky(risks::MAJORITY),
         served("await-restore", Bool, "false", On,
             "If the cluster is new, serve no data and report that the member is not ready until `quoratectl restore` \
              has run. The flag has no effect on a cluster that has data.")
             .while_empty(),
         served("strict-reconfig-check", Bool, "true", On,
-            "Reject membership changes that could cause a loss of quorum."),
+            "Reject membership changes that could cause a loss of quorum.").shared().risky(risks::LOOSE_RECONFIG),
         served("max-learners", Int, "1", Neither,
-            "The maximum number of learners in the cluster."),
+            "The maximum number of learners in the cluster.").shared(),
     ]),
     group("Migration from etcd", "See docs/guides/migration.md for the steps. etcd does not have these flags.", &[
         served("forbid-unplanned-switch", Bool, "false", On,
@@ -105,10 +111,10 @@ pub const GROUPS: &[Group] = &[
     ]),
     group("Raft", "", &[
         served("heartbeat-interval", Uint, "100", Neither,
-            "The time between the leader's heartbeats, in milliseconds."),
+            "The time between the leader's heartbeats, in milliseconds.").shared(),
         served("election-timeout", Uint, "1000", Neither,
             "How long a follower waits without hearing from the leader before it starts an election, in \
-             milliseconds. It must be at least 5 heartbeat intervals, and at most 50000."),
+             milliseconds. It must be at least 5 heartbeat intervals, and at most 50000.").shared(),
         served("leader-priority", Uint, "0", Neither,
             "The healthy voter with the highest priority becomes the leader, and gets that role back after a failure. \
              Give a higher priority to the members near your clients."),
@@ -121,14 +127,14 @@ pub const GROUPS: &[Group] = &[
     group("Storage", "", &[
         served("quota-backend-bytes", Int, "0", Neither,
             "The size limit of the stored keys and their history, in bytes. 0 means 2 GiB, and a negative value \
-             disables the limit."),
+             disables the limit.").shared(),
         served("auto-compaction-mode", Text, "periodic", Neither,
             "How to interpret --auto-compaction-retention: `periodic` for a time, or `revision` for a number of \
-             revisions."),
+             revisions.").shared(),
         served("auto-compaction-retention", Text, "0", Neither,
             "How much history automatic compaction keeps: a number of hours or a duration such as `30m` in periodic \
              mode, or a number of revisions. With 0, the oldest history is discarded only when the quota, the disk or the \
-             memory runs short."),
+             memory runs short.").shared(),
         served("corrupt-check-time", Duration, "0s", Neither,
             "How often the member verifies the checksums of its data on disk. 0 means every 24 hours."),
         served("bootstrap-defrag-threshold-megabytes", Uint, "0", Neither,
@@ -138,9 +144,9 @@ pub const GROUPS: &[Group] = &[
     ]),
     group("Client requests and connections", "See docs/reference/limits.md for all limits.", &[
         served("max-request-bytes", Uint, "1572864", Neither,
-            "The maximum size of a client request, in bytes. A value above 256 MiB is lowered to 256 MiB."),
+            "The maximum size of a client request, in bytes. A value above 256 MiB is lowered to 256 MiB.").shared(),
         served("max-txn-ops", Uint, "128", Neither,
-            "The maximum number of operations in each list of a transaction: compare, success and failure."),
+            "The maximum number of operations in each list of a transaction: compare, success and failure.").shared(),
         served("memory-budget-bytes", Uint, "0", Neither,
             "The memory for replies and watch events that are being built or have not been read, in bytes. Calls wait \
              for their share. 0 means a quarter of the cgroup's limit or of the machine's memory. The minimum is \
@@ -150,79 +156,82 @@ pub const GROUPS: &[Group] = &[
              bytes. 0 means the cgroup's limit or the machine's memory. The minimum is 32 MiB. etcd does not have \
              this flag."),
         served("max-concurrent-streams", Uint32, "4294967295", Neither,
-            "The maximum number of concurrent calls on one client connection. 0 means no limit."),
+            "The maximum number of concurrent calls on one client connection. 0 means no limit.").shared(),
         served("watch-progress-notify-interval", Duration, "0s", Neither,
             "How often an idle watcher receives a progress notification, if it has requested them. 0 means 10 \
-             minutes, and the minimum is 100ms."),
+             minutes, and the minimum is 100ms.").shared(),
         served("grpc-keepalive-min-time", Duration, "5s", Neither,
-            "The minimum time between a client's pings. A client that keeps pinging more often is disconnected."),
+            "The minimum time between a client's pings. A client that keeps pinging more often is disconnected.")
+            .shared(),
         served("grpc-keepalive-interval", Duration, "2h0m0s", Neither,
-            "How long a client connection can be idle before the server pings the client. 0 disables these pings."),
+            "How long a client connection can be idle before the server pings the client. 0 disables these pings.")
+            .shared(),
         served("grpc-keepalive-timeout", Duration, "20s", Neither,
             "How long the server waits for the reply to a ping before it closes the connection. 0 disables the \
-             pings."),
+             pings.").shared(),
         served("socket-reuse-port", Bool, "false", Neither,
             "Set `SO_REUSEPORT`, so that other processes can listen on the same ports."),
     ]),
     group("HTTP", "", &[
         served("enable-grpc-gateway", Bool, "true", Off,
-            "Serve the API as JSON under `/v3`."),
+            "Serve the API as JSON under `/v3`.").shared(),
         served("enable-v2", Bool, "false", Off,
-            "Serve etcd's v2 API under `/v2`. See docs/guides/v2.md."),
+            "Serve etcd's v2 API under `/v2`. See docs/guides/v2.md.").shared(),
         served("enable-console", Bool, "false", Off,
             "Serve the web console under `/console/`."),
         served("cors", Text, "", FewerExceptions,
             "Comma-separated origins of the web pages that can call the server (CORS), in addition to the members' \
-             client URLs. `*` allows every web site to read and change the data."),
+             client URLs. `*` allows every web site to read and change the data.").shared().risky(risks::ANY_ORIGIN),
         served("host-whitelist", Text, "*", FewerAllowed,
             "Comma-separated host names that an HTTP request without TLS can use to address this server, as a \
              protection against DNS rebinding. With `*`, a browser must use an IP address, `localhost` or the name \
-             in a member's client URL, and other clients can use any name."),
+             in a member's client URL, and other clients can use any name.").shared(),
     ]),
     group("Client TLS", "See docs/operations/security.md for examples.", &[
         served("cert-file", Text, "", Set,
-            "The PEM file with the certificate that the server presents to clients."),
+            "The PEM file with the certificate that the server presents to clients.").shared().by(Presence),
         served("key-file", Text, "", Set,
-            "The PEM file with the private key for --cert-file."),
+            "The PEM file with the private key for --cert-file.").own(),
         served("client-cert-auth", Bool, "false", On,
             "Require a valid certificate from every client. If authentication is enabled, the certificate's common \
              name identifies the user. Requires --trusted-ca-file.")
-            .or(&["trusted-ca-file"]),
+            .or(&["trusted-ca-file"]).shared(),
         served("trusted-ca-file", Text, "", Same,
             "The PEM file with the certificate authorities (CAs) that sign client certificates. Setting it makes \
-             client certificates mandatory."),
+             client certificates mandatory.").shared().by(Contents),
         served("client-crl-file", Text, "", Same,
-            "The file with the certificate revocation list (CRL) for client certificates."),
+            "The file with the certificate revocation list (CRL) for client certificates.").shared().by(Contents),
         served("client-cert-allowed-cn", Text, "", FewerAllowed,
-            "Comma-separated common names. A client's certificate must have one of them."),
+            "Comma-separated common names. A client's certificate must have one of them.").shared(),
         served("client-cert-allowed-hostname", Text, "", FewerAllowed,
-            "Comma-separated host names and IP addresses. A client's certificate must be valid for one of them."),
+            "Comma-separated host names and IP addresses. A client's certificate must be valid for one of them.")
+            .shared(),
         served("auto-tls", Bool, "false", On,
             "Generate a self-signed certificate for the client URLs, unless --cert-file is set.")
-            .or(&["cert-file"]),
+            .or(&["cert-file"]).shared(),
     ]),
     group("Peer TLS", "", &[
         served("peer-cert-file", Text, "", Set,
             "The PEM file with the certificate that this member presents to other members.")
-            .beside(PEERS),
+            .beside(PEERS).by(Presence),
         served("peer-key-file", Text, "", Set,
             "The PEM file with the private key for --peer-cert-file.")
-            .beside(PEERS),
+            .beside(PEERS).own(),
         served("peer-client-cert-auth", Bool, "false", On,
             "Require a valid certificate from every member that connects. Requires --peer-trusted-ca-file.")
             .or(&["peer-trusted-ca-file"]).beside(PEERS),
         served("peer-trusted-ca-file", Text, "", Same,
             "The PEM file with the CAs that sign the members' certificates. Setting it makes certificates mandatory \
              on the peer URLs.")
-            .beside(PEERS),
+            .beside(PEERS).by(Contents),
         served("peer-client-cert-file", Text, "", Neither,
             "The PEM file with a separate certificate for outgoing connections to other members. The default is \
-             --peer-cert-file."),
+             --peer-cert-file.").own(),
         served("peer-client-key-file", Text, "", Neither,
-            "The PEM file with the private key for --peer-client-cert-file."),
+            "The PEM file with the private key for --peer-client-cert-file.").own(),
         served("peer-crl-file", Text, "", Same,
             "The file with the CRL for the members' certificates.")
-            .beside(PEERS),
+            .beside(PEERS).by(Contents),
         served("peer-cert-allowed-cn", Text, "", FewerAllowed,
             "Comma-separated common names. The certificates of other members must have one of them.")
             .beside(PEERS),
@@ -241,25 +250,26 @@ pub const GROUPS: &[Group] = &[
     group("TLS for both clients and peers", "", &[
         served("tls-min-version", Text, "TLS1.2", Value("TLS1.3"),
             "The oldest allowed TLS version: `TLS1.2` or `TLS1.3`.")
-            .beside(TLS),
+            .beside(TLS).shared(),
         served("tls-max-version", Text, "", Neither,
-            "The newest allowed TLS version: `TLS1.2` or `TLS1.3`. The default is TLS 1.3."),
+            "The newest allowed TLS version: `TLS1.2` or `TLS1.3`. The default is TLS 1.3.").shared(),
         served("cipher-suites", Text, "", FewerSuites,
             "Comma-separated cipher suites, by their Go names. By default, all supported suites are allowed. A list \
              without a suite of TLS 1.3 restricts only TLS 1.2.")
-            .beside(TLS),
+            .beside(TLS).shared(),
         served("allow-plaintext-urls", Bool, "false", Off,
             "Start although `http` URLs bypass the TLS flags, for example while a cluster moves to TLS. Anybody who \
-             reaches those URLs needs no certificate. etcd does not have this flag."),
+             reaches those URLs needs no certificate. etcd does not have this flag.").risky(risks::PLAINTEXT),
         served("self-signed-cert-validity", Uint, "1", Neither,
             "How many years a certificate from --auto-tls or --peer-auto-tls is valid."),
     ]),
     group("Authentication", "", &[
         served("auth-token", Text, "simple", ShorterTokens,
             "The type of token that users receive when they log in: `simple`, or a JWT such as \
-             `jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`. An empty value disables tokens."),
+             `jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`. An empty value disables tokens.")
+            .shared().by(TokenKey),
         served("auth-token-ttl", Uint, "300", ShorterTokens,
-            "The number of seconds after which an unused simple token expires."),
+            "The number of seconds after which an unused simple token expires.").shared(),
         served("bcrypt-cost", Uint, "10", Higher,
             "The bcrypt cost for hashing passwords, from 4 to 31. A lower value is replaced by the default, with \
              a warning."),
@@ -269,34 +279,34 @@ pub const GROUPS: &[Group] = &[
          another cluster that acts as a discovery service.", &[
         served("discovery-srv", Text, "", Set,
             "The DNS domain whose SRV records list the members.")
-            .or(BOOTSTRAP).while_empty(),
+            .or(BOOTSTRAP).while_empty().own(),
         served("discovery-srv-name", Text, "", Neither,
-            "A suffix for the service name in the SRV query, to distinguish several clusters in one domain."),
+            "A suffix for the service name in the SRV query, to distinguish several clusters in one domain.").own(),
         served("discovery-endpoints", Text, "", Set,
             "Comma-separated endpoints of the discovery service. Requires --discovery-token.")
-            .or(BOOTSTRAP).while_empty(),
+            .or(BOOTSTRAP).while_empty().own(),
         served("discovery-token", Text, "", Neither,
-            "The token under which the members register with the discovery service."),
+            "The token under which the members register with the discovery service.").own().secret(),
         served("discovery-user", Text, "", Neither,
-            "The user for the discovery service, as `name` or `name:password`."),
+            "The user for the discovery service, as `name` or `name:password`.").own().secret(),
         served("discovery-password", Text, "", Neither,
-            "The password for --discovery-user."),
+            "The password for --discovery-user.").own().secret(),
         served("discovery-cacert", Text, "", Same,
             "The PEM file with the CAs that sign the discovery service's certificate.")
-            .beside(&["discovery-endpoints"]),
+            .beside(&["discovery-endpoints"]).own(),
         served("discovery-cert", Text, "", Set,
             "The PEM file with the client certificate for the discovery service.")
-            .beside(&["discovery-endpoints"]),
+            .beside(&["discovery-endpoints"]).own(),
         served("discovery-key", Text, "", Set,
             "The PEM file with the private key for --discovery-cert.")
-            .beside(&["discovery-endpoints"]),
+            .beside(&["discovery-endpoints"]).own(),
         served("discovery-insecure-transport", Bool, "true", Off,
             "Connect without TLS to discovery endpoints that have no scheme, unless a CA, certificate or key file \
              is set.")
             .or(&["discovery-cacert", "discovery-cert"]).beside(&["discovery-endpoints"]),
         served("discovery-insecure-skip-tls-verify", Bool, "false", Off,
             "Do not verify the discovery service's certificate. Use this only for testing.")
-            .beside(&["discovery-endpoints"]),
+            .beside(&["discovery-endpoints"]).risky(risks::ANY_REGISTRY),
         served("discovery-dial-timeout", Duration, "2s", Neither,
             "The timeout for connecting to the discovery service."),
         served("discovery-request-timeout", Duration, "5s", Neither,
@@ -329,13 +339,13 @@ pub const GROUPS: &[Group] = &[
              private keys."),
         served("archive-credentials-file", Text, "", Neither,
             "A file with the keys for S3, in the format of `~/.aws/credentials`. Changes apply without a restart. By \
-             default, the keys come from `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`."),
+             default, the keys come from `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.").own(),
         served("archive-instance-role", Bool, "false", Neither,
             "Request temporary keys for the role of the EKS pod, ECS task or EC2 instance."),
         served("archive-ca-file", Text, "", Same,
             "A PEM file with the certificate authorities of the S3 server. By default, those in `AWS_CA_BUNDLE` are \
              trusted, and also the system's.")
-            .beside(&["archive"]),
+            .beside(&["archive"]).own(),
     ]),
     group("Logging", "", &[
         served("log-level", Text, "info", Neither,
@@ -345,7 +355,7 @@ pub const GROUPS: &[Group] = &[
              on stderr, the lines are formatted for people."),
         served("log-outputs", Text, "default", Neither,
             "Comma-separated destinations of the log: `stderr`, `stdout` and file paths. The values `default` \
-             (stderr) and `systemd/journal` cannot be combined with others."),
+             (stderr) and `systemd/journal` cannot be combined with others.").own(),
         served("enable-log-rotation", Bool, "false", Neither,
             "Rotate the log file when it reaches its maximum size. Requires exactly one file in --log-outputs."),
         served("log-rotation-config-json", Text,
@@ -355,7 +365,7 @@ pub const GROUPS: &[Group] = &[
              compresses them."),
         served("audit-log", Text, "", Same,
             "Append one JSON line to this file for each write, administrative call, login and denial. See \
-             docs/operations/audit.md."),
+             docs/operations/audit.md.").by(Presence),
         served("audit-log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxbackups\": 10}", Same,
             "Rotation settings of --audit-log, with the fields of --log-rotation-config-json.")
             .beside(&["audit-log"]),
@@ -376,11 +386,11 @@ pub const GROUPS: &[Group] = &[
         served("enable-distributed-tracing", Bool, "false", Neither,
             "Export traces of client calls to an OpenTelemetry collector."),
         served("distributed-tracing-address", Text, "localhost:4317", Neither,
-            "The address of the collector, which must accept OTLP over gRPC: `HOST:PORT` or `unix:PATH`."),
+            "The address of the collector, which must accept OTLP over gRPC: `HOST:PORT` or `unix:PATH`.").own(),
         served("distributed-tracing-service-name", Text, "etcd", Neither,
             "The service name in the exported traces. Use the same name on all members."),
         served("distributed-tracing-instance-id", Text, "", Neither,
-            "The service instance ID in the exported traces. Use a different ID on each member."),
+            "The service instance ID in the exported traces. Use a different ID on each member.").own(),
         served("distributed-tracing-sampling-rate", Int, "0", Neither,
             "How many calls per million are traced; for example, 10000 traces 1%. A call that the client itself \
              traces is always included."),
@@ -390,13 +400,14 @@ pub const GROUPS: &[Group] = &[
         served("force-new-cluster", Bool, "false", Off,
             "Remove all other members, and start as a one-member cluster with this member's data. Stop the other \
              members first, and remove the flag afterwards. The flag acts once: a member that has gained other \
-             members since then refuses to start with it."),
+             members since then refuses to start with it.").risky(risks::FORCED),
         served("force-new-cluster-bump-revision", Uint, "0", Neither,
             "The amount that --force-new-cluster adds to the revision. If omitted, a member that may lack writes raises \
              its revision to a number of 14 digits, so that no watch misses a change. An explicit 0 keeps the revision \
              and the history, as etcd does."),
         served("unsafe-no-fsync", Bool, "false", Off,
-            "Do not sync the write-ahead log to disk. A power failure can lose acknowledged writes."),
+            "Do not sync the write-ahead log to disk. A power failure can lose acknowledged writes.")
+            .risky(risks::NO_FSYNC),
     ]),
     group("Ignored flags",
         "The server accepts these flags so that etcd configurations keep working. If you change one from its \

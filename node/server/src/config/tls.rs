@@ -226,6 +226,10 @@ impl<'a> Side<'a> {
         [clients, Self { tls: &config.peer_tls, prefix: "peer-", urls, has_secure_metrics: false }]
     }
 
+    fn in_use(config: &'a MemberConfig) -> Vec<Self> {
+        Self::both(config).into_iter().filter(|side| !side.is_unused_peer_port()).collect()
+    }
+
     fn has_secure_url(&self) -> bool {
         self.urls.iter().any(|url| url.is_secure())
     }
@@ -299,13 +303,15 @@ impl<'a> Side<'a> {
 
 /// Refuses TLS flags that would not protect the member.
 pub(super) fn check(config: &MemberConfig, flags: &Flags) -> Result<(), ConfigError> {
-    let sides = Vec::from_iter(Side::both(config).into_iter().filter(|side| !side.is_unused_peer_port()));
-    if let Some(reason) = sides.iter().find_map(Side::unverified) {
+    if let Some(reason) = Side::in_use(config).iter().find_map(Side::unverified) {
         return Err(ConfigError::invalid(reason));
     }
-    if flags.bool("allow-plaintext-urls") {
-        return Ok(());
-    }
+    if flags.bool("allow-plaintext-urls") { Ok(()) } else { check_urls(config) }
+}
+
+/// Refuses a URL without TLS that defeats a TLS flag.
+pub(super) fn check_urls(config: &MemberConfig) -> Result<(), ConfigError> {
+    let sides = Side::in_use(config);
     let has_tls = sides.iter().any(|side| side.has_secure_url() || side.has_secure_metrics);
     for side in &sides {
         if let Some(reason) = side.unencrypted() {

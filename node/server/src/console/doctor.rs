@@ -21,7 +21,7 @@ use self::survey::Survey;
 use super::{Site, compute};
 use crate::grpc::{Caller, Server};
 
-/// The page sends about 20 kB for each member.
+/// The page sends about 35 kB for each member.
 const BODY_BYTES_MAX: usize = 1 << 20;
 const POLICY_TIMEOUT: Duration = Duration::from_secs(3);
 const NO_QUORUM: &str = "the member cannot check your login without a quorum";

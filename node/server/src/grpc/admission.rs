@@ -60,8 +60,8 @@ impl Server {
             Err(Error::PausedForRestore) if path == Rpc::Snapshot.path() => {}
             checked => checked?,
         }
-        let is_for_learners =
-            [Rpc::Snapshot.path(), Rpc::Sample.path()].contains(&path) || self.migration.flags.learner_serves_all;
+        let is_for_learners = [Rpc::Snapshot.path(), Rpc::Sample.path(), Rpc::ListFlags.path()].contains(&path)
+            || self.migration.flags.learner_serves_all;
         if path == Rpc::LeaseKeepAlive.path() {
             // Each renewal decides whether it must wait for the index.
             return service::admit_without_index(is_for_learners, &self.snapshot().state());

@@ -3,7 +3,10 @@
 //! The connection's task does only bounded work that cannot touch the disk. All other work runs on the thread pool.
 
 use std::any::Any;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb::StatusRequest;
@@ -30,6 +33,7 @@ use super::resources::RunToEnd;
 use super::timed::Timed;
 use super::{Caller, GaugeGuard, Server, describe, method_index};
 use crate::telemetry::activity::record::{Record, Verdict};
+use crate::telemetry::activity::traffic::cut;
 use quorate_system::priority;
 
 /// A decoded request.
@@ -106,17 +110,31 @@ impl Server {
             self.recording(caller, record)
         });
         let mut timed = Timed::start(&self.metrics, &self.slow, method, subject, caller);
-        let result = async {
-            let is_heavy = self.is_heavy(method, bytes);
-            let record = recording.as_mut().map(|recording| &mut *recording.record);
-            let traits = Traits { bytes, method, is_heavy, is_from_client: format.is_some() };
-            let call = self.run(caller, call, traits, &mut timed, record).await?;
-            let place = if is_heavy { Place::Blocking } else { Place::Inline };
-            self.reply(caller, call, place, format, charge).await
+        let is_counted = recording.is_some() && self.activity.samples.is_counting();
+        let mut server_time = Duration::ZERO;
+        let result = {
+            let mut steps = pin!(async {
+                let is_heavy = self.is_heavy(method, bytes);
+                let record = recording.as_mut().map(|recording| &mut *recording.record);
+                let traits = Traits { bytes, method, is_heavy, is_from_client: format.is_some() };
+                let call = self.run(caller, call, traits, &mut timed, record).await?;
+                let place = if is_heavy { Place::Blocking } else { Place::Inline };
+                self.reply(caller, timed.key(), call, place, format, charge).await
+            });
+            // Only the polls are timed, so a call that waits behind another client's work gets none of that time.
+            poll_fn(|context| {
+                let began = is_counted.then(Instant::now);
+                let polled = steps.as_mut().poll(context);
+                if let Some(began) = began {
+                    server_time += began.elapsed();
+                }
+                polled
+            })
+            .await
         };
-        let result = result.await;
         timed.finish(&result);
         if let Some(recording) = &mut recording {
+            recording.record.server_time += server_time;
             match &result {
                 Ok(Answer::Message(reply)) => recording.record.succeeded(reply.encoded_len()),
                 Ok(Answer::Encoded(_, encoded)) => recording.record.succeeded(encoded.length),
@@ -157,8 +175,29 @@ impl Server {
         cost: Cost,
         work: impl FnOnce(&Self, &Caller) -> T + Send + 'static,
     ) -> Result<T, Status> {
+        self.offload_for(caller, &[], cost, work).await
+    }
+
+    /// Runs `work` as [`Server::offload`] does. `top` counts its time for the prefix of `key`.
+    pub(super) async fn offload_for<T: Send + 'static>(
+        &self,
+        caller: &Caller,
+        key: &[u8],
+        cost: Cost,
+        work: impl FnOnce(&Self, &Caller) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let key = cut(key).to_vec();
         let (server, owned): (Arc<Self>, _) = (self.this.upgrade().expect("it is borrowed"), caller.clone());
-        let job = self.resources.workers.run(self.client(caller), cost, move || work(&server, &owned));
+        let timed_work = move || {
+            let began = Instant::now();
+            let result = work(&server, &owned);
+            // A caller without an address is the member itself.
+            if server.activity.samples.is_counting() && owned.address().is_some() {
+                server.activity.samples.count_job(&server.identity(&owned), &key, began.elapsed());
+            }
+            result
+        };
+        let job = self.resources.workers.run(self.client(caller), cost, timed_work);
         Box::pin(self.member.disk_timeout().wait("the call", job)).await
     }
 
@@ -182,8 +221,11 @@ impl Server {
                 call.advance(event, &snapshot.state(), &|| server.author(caller, &snapshot)).map(|step| (step, call))
             };
             let step;
-            (step, call) =
-                if is_heavy { self.offload(caller, Cost::Short, advance).await? } else { advance(self, caller) }?;
+            (step, call) = if is_heavy {
+                self.offload_for(caller, timed.key(), Cost::Short, advance).await?
+            } else {
+                advance(self, caller)
+            }?;
             let is_write = matches!(&step, Step::Request(request) if is_put_or_txn(request));
             // Any other step could keep the turn for long.
             let own_turn = turn.take().filter(|_| is_write);
@@ -244,6 +286,7 @@ impl Server {
     async fn reply(
         &self,
         caller: &Caller,
+        key: &[u8],
         call: Box<dyn AnyCall>,
         place: Place,
         format: Option<&Format>,
@@ -252,9 +295,13 @@ impl Server {
         match place {
             Place::Inline => match self.attempt(caller, call, place, None, format, None)? {
                 Attempted::Answered(answer) => Ok(answer),
-                Attempted::Pending(progress) => Box::pin(self.resume(caller, progress, format, request_charge)).await,
+                Attempted::Pending(progress) => {
+                    Box::pin(self.resume(caller, key, progress, format, request_charge)).await
+                }
             },
-            Place::Blocking => Box::pin(self.resume(caller, Progress::WouldBlock(call), format, request_charge)).await,
+            Place::Blocking => {
+                Box::pin(self.resume(caller, key, Progress::WouldBlock(call), format, request_charge)).await
+            }
         }
     }
 
@@ -262,6 +309,7 @@ impl Server {
     async fn resume(
         &self,
         caller: &Caller,
+        key: &[u8],
         mut progress: ReplyProgress,
         format: Option<&Format>,
         mut request_charge: Option<Charge>,
@@ -290,7 +338,7 @@ impl Server {
             self.member.loaded().await;
             let attempted = tokio::select! {
                 biased;
-                attempted = self.offload(caller, cost, attempt) => attempted,
+                attempted = self.offload_for(caller, key, cost, attempt) => attempted,
                 // This read would keep the index that the applier must change in place.
                 () = self.member.stays_unloaded(), if cost == Cost::Long => Err(quorate_core::error::Error::Stopped.into()),
             };
@@ -301,7 +349,7 @@ impl Server {
         };
         let (cost, format) = (format.and_then(|format| format.cost(built.bytes)), format.cloned());
         match cost {
-            Some(cost) => self.offload(caller, cost, move |_, _| finish(built, format.as_ref())).await?,
+            Some(cost) => self.offload_for(caller, key, cost, move |_, _| finish(built, format.as_ref())).await?,
             None => finish(built, format.as_ref()),
         }
     }

@@ -357,13 +357,14 @@ impl Server {
         let metrics = self.metrics.method(Rpc::RangeStream.path());
         let author = self.author(caller, &self.snapshot())?;
         let mut ticket: Option<Ticket> = None;
+        let key = range.keys().start().clone();
         // Waiting for the client first keeps a slow client from holding a share that it cannot use.
         while let Ok(slot) = frames.reserve().await {
             let charge = OptionFuture::from(ticket.take()).await.transpose()?;
             let (author, format) = (author.clone(), format.clone());
             let read = move |server: &Self, caller: &Caller| server.read_chunk(caller, &author, range, &format, charge);
             self.member.loaded().await;
-            range = match self.offload(caller, Cost::Long, read).await?? {
+            range = match self.offload_for(caller, &key, Cost::Long, read).await?? {
                 Chunk::Read(range, Encoded { frame, length }) => {
                     metrics.sent(length);
                     if self.activity.samples.is_counting() {

@@ -79,6 +79,11 @@ impl<'a> Timed<'a> {
         }
     }
 
+    /// Returns the request's first key.
+    pub(super) fn key(&self) -> &[u8] {
+        &self.subject.key
+    }
+
     /// Records that `request` was submitted to consensus.
     pub(super) fn asks(&mut self, request: &Request) {
         self.is_proposed |= !matches!(request, Request::ReadIndex | Request::TryReadIndex);

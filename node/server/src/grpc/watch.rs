@@ -190,7 +190,10 @@ impl Server {
                     (frame, output) = match output.format.cost(bytes) {
                         Some(cost) => {
                             let _delay = self.client(caller).delay();
-                            match self.offload(caller, cost, move |_, _| (output.encode(term, batch), output)).await {
+                            let first = batch.responses.iter().find_map(|response| response.events.first());
+                            let key = first.map(|event| key_and_bytes(event).0.to_vec()).unwrap_or_default();
+                            let encode = move |_: &Self, _: &Caller| (output.encode(term, batch), output);
+                            match self.offload_for(caller, &key, cost, encode).await {
                                 Ok(encoded) => encoded,
                                 Err(status) => return status,
                             }

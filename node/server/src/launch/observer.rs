@@ -100,9 +100,14 @@ impl Observer for Reporter {
         *logged = (status.leader, status.role, Some(status.recovery_state));
     }
 
+    fn syncing(&self, began: Instant) {
+        self.metrics.recent_syncs.begin(began);
+    }
+
     fn synced(&self, write: Duration, sync: Duration, written_bytes: u64) {
         observe(&self.metrics.wal_write, write);
         observe(&self.metrics.wal_fsync, sync);
+        self.metrics.recent_syncs.add(Instant::now(), sync);
         self.metrics.wal_write_bytes.set(i64::try_from(written_bytes).unwrap_or(i64::MAX));
         if sync > SYNC_MAX {
             // Syncs run one at a time, so this line needs no rate limit.

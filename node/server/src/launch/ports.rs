@@ -1,6 +1,7 @@
 //! Binds the ports of a member, and later serves them.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quorate_member::service::cluster::members;
 use quorate_member::url::{Address, Url};
+use quorate_system::access;
 use tokio::task::JoinSet;
 use tracing::info;
 
@@ -145,6 +147,19 @@ fn client_urls(server: &Arc<Server>) -> ClientUrls {
 /// Binds the addresses of `urls`. An address that is listed with both schemes serves both.
 async fn listen(urls: &[Url], tls: &Tls, reuses_ports: bool) -> Result<Listeners, LaunchError> {
     let acceptor = tls.acceptor(urls)?;
+    let mut listeners = Vec::new();
+    for (address, urls) in addresses(urls) {
+        let listener = Listener::bind(&address, reuses_ports).await.map_err(|error| refusal(urls[0], error))?;
+        let secure = acceptor.clone().filter(|_| urls.iter().any(|url| url.is_secure()));
+        let allows_plain = urls.iter().any(|url| !url.is_secure());
+        let security = Security::new(secure, allows_plain, tls.client_cert_auth).on(tls.endpoint);
+        listeners.push((listener, security));
+    }
+    Ok(listeners)
+}
+
+/// Returns the addresses of `urls` in the order in which they are bound, each with its URLs.
+fn addresses(urls: &[Url]) -> Vec<(Address, Vec<&Url>)> {
     let mut addresses: BTreeMap<Address, Vec<&Url>> = BTreeMap::new();
     let has_ipv6_wildcard = |like: &Url, port| {
         let wildcard = Address::Tcp { host: "::".to_owned(), port };
@@ -165,16 +180,44 @@ async fn listen(urls: &[Url], tls: &Tls, reuses_ports: bool) -> Result<Listeners
     // Bind 0.0.0.0 last. Otherwise it would take the port of an IPv6 address in the same list.
     let mut addresses = Vec::from_iter(addresses);
     addresses.sort_by_key(|(address, _)| matches!(address, Address::Tcp { host, .. } if host == "0.0.0.0"));
-    let mut listeners = Vec::new();
-    for (address, urls) in addresses {
-        let listener = Listener::bind(&address, reuses_ports).await.map_err(|error| {
-            let network = if matches!(address, Address::Tcp { .. }) { "tcp" } else { "unix" };
-            LaunchError::Listen { address: format!("{network} {}", urls[0].address()), error }
-        })?;
-        let secure = acceptor.clone().filter(|_| urls.iter().any(|url| url.is_secure()));
-        let allows_plain = urls.iter().any(|url| !url.is_secure());
-        let security = Security::new(secure, allows_plain, tls.client_cert_auth).on(tls.endpoint);
-        listeners.push((listener, security));
+    addresses
+}
+
+fn refusal(url: &Url, error: io::Error) -> LaunchError {
+    let network = if matches!(url.address(), Address::Tcp { .. }) { "tcp" } else { "unix" };
+    LaunchError::Listen { address: format!("{network} {}", url.address()), error }
+}
+
+/// Loads the certificates of the ports, and checks that their addresses do not collide. Binds and creates nothing.
+pub(super) fn check(config: &MemberConfig) -> Result<(), LaunchError> {
+    let mut taken: Vec<Address> = Vec::new();
+    for (urls, tls) in [
+        (&config.listen_peer_urls, &config.peer_tls),
+        (&config.listen_client_urls, &config.client_tls),
+        (&config.listen_client_http_urls, &config.client_tls),
+        (&config.listen_metrics_urls, &config.client_tls),
+    ] {
+        if tls.self_signed.is_none() {
+            tls.acceptor(urls)?;
+        }
+        for (address, urls) in addresses(urls) {
+            if !config.reuses_ports && taken.iter().any(|other| collide(&address, other)) {
+                return Err(refusal(urls[0], io::ErrorKind::AddrInUse.into()));
+            }
+            if let Address::Unix(path) = &address {
+                access::check_file(path.as_ref(), false).map_err(|error| refusal(urls[0], error))?;
+            }
+            taken.push(address);
+        }
     }
-    Ok(listeners)
+    Ok(())
+}
+
+/// Returns whether one process cannot listen on both addresses. On Linux, 0.0.0.0 takes the port of every IPv4 address.
+fn collide(one: &Address, other: &Address) -> bool {
+    let (Address::Tcp { host, port }, Address::Tcp { host: other_host, port: other_port }) = (one, other) else {
+        return one == other;
+    };
+    let covers = |wildcard: &str, host: &str| cfg!(target_os = "linux") && wildcard == "0.0.0.0" && !host.contains(':');
+    *port != 0 && port == other_port && (host == other_host || covers(host, other_host) || covers(other_host, host))
 }

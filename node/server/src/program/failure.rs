@@ -113,9 +113,14 @@ impl Failure {
         service_manager::set_status(&format!("{}: {}", self.cause, self.error));
         if is_read_by_person() && !config.log_outputs.contains(&LogOutput::Stderr) {
             config.warnings.iter().for_each(|warning| print_error(format_args!("Warning: {}", escape(warning))));
-            print_error(format_args!("Error: {}\n  {}", self.cause, escape(&self.error)));
-            self.advice.iter().for_each(|advice| print_error(format_args!("  Hint: {}", escape(advice))));
+            self.print();
         }
+    }
+
+    /// Prints the failure on stderr, as text for a person.
+    pub(super) fn print(&self) {
+        print_error(format_args!("Error: {}\n  {}", self.cause, escape(&self.error)));
+        self.advice.iter().for_each(|advice| print_error(format_args!("  Hint: {}", escape(advice))));
     }
 }
 

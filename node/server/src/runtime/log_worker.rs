@@ -63,6 +63,7 @@ impl<D: Disk + Send> Worker for LogWorker<D> {
         }
         self.log.append().unwrap_or_else(|error| self.fatal(&error));
         let appended = Instant::now();
+        self.observer.syncing(appended);
         let write = self.log.sync().unwrap_or_else(|error| self.fatal(&error));
         self.observer.synced(appended - began, appended.elapsed(), self.log.written_bytes());
         output.push(DriverItem::Event(Event::Input(replica::io::Input::Persisted { write })));

@@ -6,6 +6,7 @@ pub(crate) mod certificates;
 mod process;
 pub(crate) mod quotas;
 pub(crate) mod refusals;
+mod syncs;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,6 +66,7 @@ macro_rules! metrics {
             requests: Vec<Option<RequestMetrics>>,
             pub(crate) certificates: certificates::Certificates,
             pub(crate) quotas: quotas::Quotas,
+            pub(crate) recent_syncs: syncs::RecentSyncs,
             /// Call counts by client library version.
             pub client_versions: ClientVersions,
             $(#[doc = $help] pub $field: kind!($kind),)*
@@ -79,6 +81,7 @@ macro_rules! metrics {
                     requests: new.requests(methods),
                     certificates: certificates::Certificates::default(),
                     quotas: quotas::Quotas::new(&new),
+                    recent_syncs: syncs::RecentSyncs::new(&new),
                     client_versions: ClientVersions::new(&new),
                     $($field: new.$kind($name, $help.trim_start() $(, $more)*),)*
                     registry,
@@ -402,6 +405,7 @@ impl Metrics {
     #[must_use]
     pub fn render(&self) -> String {
         self.scrapes.with_label_values(&["200"]).inc();
+        self.recent_syncs.refresh(std::time::Instant::now());
         // This fits the usual page. A growing buffer would touch about twice as much memory, because it is copied.
         render_with_process(&self.registry, 512 << 10)
     }

@@ -7,7 +7,7 @@ use std::{fs, io};
 use super::DataDir;
 use crate::file_disk::{sync_dir, write_atomically};
 
-const FORCED: &str = "forced";
+pub(super) const FORCED: &str = "forced";
 
 impl DataDir {
     /// Returns the path of the mark, whether or not it exists.

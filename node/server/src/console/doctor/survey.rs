@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::etcdserverpb::{self as pb, StatusResponse};
+use quorate_api::quorate::flags::v1::{Flag, ListFlagsResponse};
 use quorate_doctor::archive::{Archive, NoMetrics, Policy};
 use quorate_doctor::cause::Problem;
 use quorate_doctor::certificates::Observed;
 use quorate_doctor::checkup::{Checkup, Outcome};
+use quorate_doctor::flags::{Listings, Unlisted};
 use quorate_doctor::migration::Report;
 use quorate_doctor::reports::{Reported, Setups};
 use quorate_doctor::setup::Setup;
@@ -22,6 +24,7 @@ use crate::json_gateway::parse_reply;
 const MEMBERS_MAX: usize = 64;
 const NAME_CHARS_MAX: usize = 100;
 const ERRORS_MAX: usize = 32;
+const FLAGS_MAX: usize = 512;
 /// The maximum number of findings, and of notes, in a reply.
 const FINDINGS_MAX: usize = 200;
 
@@ -58,6 +61,10 @@ struct Visit {
     version: Option<String>,
     migration: Option<String>,
     health: Option<String>,
+    /// The reply to the ListFlags call, or else the gRPC code and the message of its error.
+    flags: Option<String>,
+    #[serde(default)]
+    flags_error: (i32, String),
 }
 
 fn decimal<'de, D: serde::Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
@@ -109,6 +116,7 @@ impl Survey {
         cluster.alarms = cluster.reported_alarms();
         let committed = cluster.answers().map(|answer| answer.status.raft_index).max().unwrap_or(0);
         let (mut reports, mut certificates) = (Setups(Default::default()), Vec::new());
+        let mut flags = Listings::default();
         for ((member, visit), setup) in cluster.members.iter_mut().zip(visits).zip(setups) {
             let (label, metrics) = (member.label(), visit.metrics());
             let Ok(answer) = &mut member.answer else { continue };
@@ -121,6 +129,7 @@ impl Survey {
                 answer.certificate_days = observed.take_leaf().map(|not_after| expiry::days_left(not_after, now));
             }
             certificates.push(observed);
+            flags.0.insert((cluster.id, visit.id), visit.flags(answer));
             reports.0.insert((cluster.id, visit.id), Reported::new(setup, metrics.as_ref()));
         }
         let record = |visit: &Visit| pb::Member { client_ur_ls: visit.client_urls.clone(), ..Default::default() };
@@ -134,6 +143,7 @@ impl Survey {
             examined,
             records,
             setups: reports,
+            flags,
             certificates,
             own_certificates: Vec::new(),
             archives: vec![archive],
@@ -151,6 +161,15 @@ fn status(text: Option<&str>) -> Option<StatusResponse> {
 impl Visit {
     fn metrics(&self) -> Option<Page> {
         Some(Page { text: self.metrics.clone()?, date: None })
+    }
+
+    fn flags(&self, answer: &Answer) -> Result<Vec<Flag>, Unlisted> {
+        let (code, message) = &self.flags_error;
+        match self.flags.as_ref().and_then(|text| parse_reply(Rpc::ListFlags, text.as_bytes())) {
+            Some(ListFlagsResponse { flags }) => Ok(flags.into_iter().take(FLAGS_MAX).collect()),
+            None if !answer.runs_quorate() => Err(Unlisted::Etcd),
+            None => Err(Unlisted::of_error(tonic::Code::from(*code).into(), message)),
+        }
     }
 
     /// Returns the member's state, or the reason why it has none. `own` is its `/setup`, and `all` has every member's.
@@ -233,6 +252,12 @@ mod tests {
             ("metrics", json!("quorate_archive_is_writer 0"), "m1 archive, m3 archive"),
             ("setup", json!(r#"{"peers":[{"id":"3","failure":"tls"}]}"#), "m2 peer"),
             ("health", json!(r#"{"reason":"short of disk space"}"#), "m2 disk-space"),
+            ("flags", json!(r#"{"flags":[{"name":"a","scope":"SHARED","risk":"b"}]}"#), "m2 unsafe-flag"),
+            (
+                "metrics",
+                json!("quorate_recent_syncs 9\nquorate_recent_slow_syncs 3\nquorate_recent_slow_sync_seconds 1"),
+                "m2 slow-disk",
+            ),
             ("migration", json!(halted), "m2 halted"),
         ] {
             assert_eq!(summary(&after(|visits| visits[1][field] = value)), expected, "{field}");

@@ -1,7 +1,7 @@
 // Collects the members' replies, and has the server run the checks of `quoratectl doctor` on them. This file decides
 // nothing: the findings come from the server's copy of those checks.
 
-import { ApiError, ROOT, call, request } from './api.js';
+import { ApiError, Code, ROOT, call, request } from './api.js';
 import { sleep } from './async.js';
 import { hexId } from './format.js';
 import { parseMetrics } from './metrics.js';
@@ -24,6 +24,9 @@ const CATCH_UP_MS = 2000;
 const REDIAL_MS = 600;
 /** Matches the bulk of the metrics, which no check reads. */
 const UNUSED_METRICS = /^(#|grpc_|(?!etcd_disk_)\w+_bucket\{).*\n/gm;
+
+/** The logins that may not list flags. They are not tried again, because each denial adds a line to the audit log. */
+const deniedLogins = new WeakSet();
 
 /**
  * Checks the cluster.
@@ -88,16 +91,17 @@ class Visit {
    */
   async finish(committed) {
     const later = await this.#measure(committed).catch(() => undefined);
-    const [setup, version, migration, health] = await Promise.all([
+    const [setup, version, migration, health, flags] = await Promise.all([
       this.#readSetup(),
       this.#page('version'),
       this.#page('migration'),
       this.status?.leader ? undefined : this.#page('health?exclude=NOSPACE'),
+      this.#readFlags(),
     ]);
     const { ID: id, name = '', clientURLs = [], isLearner = false } = this.member;
     const member = { id, name, client_urls: clientURLs, is_learner: isLearner, process: this.target?.process?.state };
     const statuses = { status: JSON.stringify(this.status), later_status: JSON.stringify(later) };
-    return { ...member, ...statuses, ...this.#found, setup, version, migration, health };
+    return { ...member, ...statuses, ...this.#found, ...flags, setup, version, migration, health };
   }
 
   /**
@@ -133,6 +137,20 @@ class Visit {
     this.#found.metrics = text.replace(UNUSED_METRICS, '');
     // The header has whole seconds.
     if (date) this.#found.clock = [(date - received) / 1000, (date - asked) / 1000 + 1];
+  }
+
+  async #readFlags() {
+    const login = session.login;
+    if (!this.status) return {};
+    if (login && deniedLogins.has(login)) return { flags_error: [Code.denied, ''] };
+    try {
+      const reply = await call('quorate/flags', {}, { base: this.#base, timeout: TIMEOUT_MS, signal: this.signal });
+      return { flags: JSON.stringify(reply) };
+    } catch (thrown) {
+      const { code, message } = ApiError.from(thrown);
+      if (login && code === Code.denied) deniedLogins.add(login);
+      return { flags_error: [code, message] };
+    }
   }
 
   async #readSetup() {

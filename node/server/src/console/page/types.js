@@ -83,6 +83,7 @@
  *   'lease/revoke': {header: Header},
  *   'lease/timetolive': {TTL?: string, grantedTTL?: string},
  *   'maintenance/status': Status,
+ *   'quorate/flags': object,
  *   'quorate/quota/list': {quotas?: Quota[]},
  *   'quorate/usage': {revision: string, total: UsageEntry, prefixes?: UsageEntry[]},
  * }} Replies

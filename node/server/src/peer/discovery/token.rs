@@ -126,15 +126,20 @@ impl Registry {
         self.ask(async |mut client, token| client.put(with_token(request.clone(), token)).await.map(drop)).await
     }
 
+    /// Loads the certificates, if the endpoints need them.
+    pub(crate) fn connector(&self) -> Result<Connector, TlsError> {
+        match self.is_secure || self.endpoints.iter().any(|it| it.starts_with("https://")) {
+            true => Connector::new(&self.files, self.trust, Options::default()),
+            false => Ok(Connector::plain()),
+        }
+    }
+
     /// Tries the endpoints in turn until one answers. Fails only on errors that a retry cannot fix.
     async fn ask<T>(
         &self,
         call: impl AsyncFn(KvClient<Channel>, Option<String>) -> Result<T, Status>,
     ) -> Result<T, RegistryError> {
-        let connector = match self.is_secure || self.endpoints.iter().any(|it| it.starts_with("https://")) {
-            true => Connector::new(&self.files, self.trust, Options::default())?,
-            false => Connector::plain(),
-        };
+        let connector = self.connector()?;
         let mut pause = Duration::from_secs(1);
         loop {
             for endpoint in &self.endpoints {

@@ -39,7 +39,10 @@ pub(super) async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -
         Ok(Some(call)) => return Box::pin(confined::serve(proxy, call, request)).await,
         Err(refusal) => return Status::from(refusal).into_http(),
     }
-    // A sample describes one member.
+    // These replies describe one member.
+    if rpc == Rpc::ListFlags {
+        return Status::failed_precondition("the gRPC proxy does not list flags: connect to a member").into_http();
+    }
     if rpc == Rpc::Sample {
         return Status::failed_precondition("the gRPC proxy does not serve top: connect to a member").into_http();
     }

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use quorate_system::private;
+use quorate_system::{access, private};
 
 use crate::telemetry::logging::rotation::{self, RotatingFile, Rotation};
 
@@ -28,6 +28,11 @@ impl Options {
             return Ok(());
         }
         Output::open(self).map(drop).map_err(|error| OpenError(self.path.clone(), error))
+    }
+
+    /// Checks that the file could be opened, without creating it.
+    pub(crate) fn probe(&self) -> Result<(), OpenError> {
+        access::check_file(&self.path, true).map_err(|error| OpenError(self.path.clone(), error))
     }
 }
 

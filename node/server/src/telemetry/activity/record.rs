@@ -1,5 +1,7 @@
 //! The description of a call, which is the same for all APIs. It never holds a value, a password or a token.
 
+use std::time::{Duration, Instant};
+
 use quorate_core::auth::Author;
 use quorate_core::command::Outcome;
 use quorate_core::error::Error;
@@ -11,6 +13,9 @@ use quorate_core::v2;
 use quorate_member::status::{Code, Status};
 use serde::Serialize;
 use serde_json::Value;
+
+/// A write that reads or deletes this many keys spends most of its wait for consensus on its own execution.
+const SCAN_KEYS_MIN: i64 = 1000;
 
 /// One call of a client.
 #[derive(Debug, Default)]
@@ -36,6 +41,10 @@ pub(crate) struct Record {
     pub(crate) error: Option<String>,
     pub(crate) received_bytes: usize,
     pub(crate) sent_bytes: usize,
+    /// The time that the member has worked on the call, apart from the jobs of the thread pool.
+    pub(crate) server_time: Duration,
+    /// When the call last submitted a write to consensus.
+    pub(crate) submitted: Option<Instant>,
 }
 
 /// Decides when a call is audited.
@@ -162,6 +171,7 @@ impl Record {
         // The member's own command raises an alarm instead of the write.
         if !matches!(request, Request::ReadIndex | Request::TryReadIndex | Request::CommandBy(Author::Member, _)) {
             self.result = Verdict::Unknown;
+            self.submitted = Some(Instant::now());
         }
     }
 
@@ -199,6 +209,10 @@ impl Record {
     }
 
     fn applied(&mut self, outcome: &Outcome) {
+        // The applier times only whole batches, in which the victims of a scan would get a share of its time.
+        if let Some(submitted) = self.submitted.filter(|_| keys_covered(outcome) >= SCAN_KEYS_MIN) {
+            self.server_time += submitted.elapsed();
+        }
         match outcome {
             Outcome::Put(put) => self.set_revision(put.revision.0),
             Outcome::DeleteRange(delete) => {
@@ -248,6 +262,24 @@ impl Record {
         if self.result != Verdict::Ok {
             self.error.get_or_insert_with(|| "the client has gone, or its deadline has passed".to_owned());
         }
+    }
+}
+
+/// Returns the number of keys in the ranges that a write has read or deleted.
+fn keys_covered(outcome: &Outcome) -> i64 {
+    fn of_txn(txn: &TxnResult) -> i64 {
+        let of_op = |op: &ResponseOp| match op {
+            ResponseOp::Range(range) => range.count,
+            ResponseOp::DeleteRange(delete) => delete.deleted,
+            ResponseOp::Txn(txn) => of_txn(txn),
+            ResponseOp::Put(_) => 0,
+        };
+        txn.responses.iter().map(of_op).sum()
+    }
+    match outcome {
+        Outcome::DeleteRange(delete) => delete.deleted,
+        Outcome::Txn(txn) => of_txn(txn),
+        _ => 0,
     }
 }
 

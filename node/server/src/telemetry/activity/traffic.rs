@@ -1,11 +1,11 @@
-//! Counts calls and bytes by client and by prefix, while `quoratectl top` waits for a sample.
+//! Counts calls, bytes and server time by client and by prefix, while `quoratectl top` waits for a sample.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_api::quorate::traffic::v1 as pb;
 
@@ -18,9 +18,9 @@ const NAMES_MAX: usize = 1000;
 /// Longer names are cut.
 pub(crate) const NAME_BYTES_MAX: usize = 256;
 
-/// Calls, writes, errors, received bytes and sent bytes.
+/// Calls, writes, errors, received bytes, sent bytes, and server time in nanoseconds.
 type Counts = [u64; COLUMNS];
-const COLUMNS: usize = 5;
+const COLUMNS: usize = 6;
 
 /// The samples in progress.
 #[derive(Default)]
@@ -71,7 +71,9 @@ impl Samples {
             return;
         }
         let (is_write, is_error) = (record.kind == Kind::Write, record.result != Verdict::Ok);
-        let counts = [1, is_write.into(), is_error.into(), record.received_bytes as u64, record.sent_bytes as u64];
+        let time = nanoseconds(record.server_time);
+        let counts =
+            [1, is_write.into(), is_error.into(), record.received_bytes as u64, record.sent_bytes as u64, time];
         for sample in self.slots().iter_mut().flatten() {
             let keys = record.keys.iter().filter(|key| key.op != Op::Permission && key.key.starts_with(&sample.prefix));
             let key = keys.min_by_key(|key| key.op == Op::Read);
@@ -86,8 +88,16 @@ impl Samples {
         }
         let mut slots = self.slots();
         for (key, bytes) in items {
-            slots.iter_mut().flatten().for_each(|sample| sample.add(client, key, [0, 0, 0, 0, bytes as u64]));
+            slots.iter_mut().flatten().for_each(|sample| sample.add(client, key, [0, 0, 0, 0, bytes as u64, 0]));
         }
+    }
+
+    /// Counts the time that a job of the thread pool has taken. The job's call may have ended without its result.
+    pub(crate) fn count_job(&self, client: &str, key: &[u8], took: Duration) {
+        self.slots()
+            .iter_mut()
+            .flatten()
+            .for_each(|sample| sample.add(client, key, [0, 0, 0, 0, 0, nanoseconds(took)]));
     }
 
     fn slots(&self) -> MutexGuard<'_, [Option<Sample>; SAMPLES_MAX]> {
@@ -161,11 +171,24 @@ fn add(sums: &mut Counts, counts: Counts) {
     sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
 }
 
-fn row((name, [calls, writes, errors, received_bytes, sent_bytes]): (Vec<u8>, Counts)) -> pb::Counts {
-    pb::Counts { name: name.into(), calls, writes, errors, received_bytes, sent_bytes }
+fn row((name, [calls, writes, errors, received_bytes, sent_bytes, time]): (Vec<u8>, Counts)) -> pb::Counts {
+    pb::Counts {
+        name: name.into(),
+        calls,
+        writes,
+        errors,
+        received_bytes,
+        sent_bytes,
+        server_microseconds: time / 1000,
+    }
 }
 
-fn cut(name: &[u8]) -> &[u8] {
+fn nanoseconds(time: Duration) -> u64 {
+    time.as_nanos() as u64
+}
+
+/// Returns the part of a name that a sample uses.
+pub(crate) fn cut(name: &[u8]) -> &[u8] {
     &name[..name.len().min(NAME_BYTES_MAX)]
 }
 
@@ -197,11 +220,11 @@ mod tests {
     #[test]
     fn frequent_and_large_names_survive_a_flood_of_other_names() {
         let mut table = Table::default();
-        table.add(b"large", [1, 0, 0, 0, 1 << 20]);
+        table.add(b"large", [1, 0, 0, 0, 1 << 20, 0]);
         for number in 0..20_000_u32 {
-            table.add(&number.to_be_bytes(), [1, 1, 0, 100, 100]);
+            table.add(&number.to_be_bytes(), [1, 1, 0, 100, 100, 0]);
             if number >= 10_000 && number % 100 == 50 {
-                table.add(b"frequent", [1, 0, 0, 1, 1]);
+                table.add(b"frequent", [1, 0, 0, 1, 1, 0]);
             }
             assert!(table.0.len() <= 2 * NAMES_MAX);
         }

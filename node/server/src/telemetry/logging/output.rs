@@ -6,6 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
+use quorate_system::access;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -60,6 +61,12 @@ impl LogOutput {
         }
         let nowhere = Self::File(NOWHERE.into(), rotation);
         Ok(if parsed.contains(&nowhere) { vec![Self::File(NOWHERE.into(), None)] } else { parsed })
+    }
+
+    /// Checks that the output could be opened, without creating or rotating a file.
+    pub(crate) fn probe(&self) -> Result<(), OpenError> {
+        let Self::File(path, rotation) = self else { return self.open().map(drop) };
+        access::check_file(path, rotation.is_some()).map_err(|error| OpenError::File { path: path.clone(), error })
     }
 
     fn open(&self) -> Result<Sink, OpenError> {
