@@ -70,7 +70,10 @@ def live(server: Path, programs: Programs, setup: Setup, episodes: list[Episode]
         stuck = wait_for_progress(twin, RECOVERY_TIMEOUT)
         yield None
         twin.wait_until_healthy()
-        yield twin.journal.symptoms(start, time.time()) | {RECOVERY: recovery}
+        end = time.time()
+        # A small MTU leaves a member that takes calls and lets them time out, so a pause depends on the client's luck.
+        shares = twin.journal.failed_shares(start, end) if episode.fault.startswith("mtu-") else {}
+        yield twin.journal.symptoms(start, end) | shares | {RECOVERY: recovery}
         if stuck:
             return
 

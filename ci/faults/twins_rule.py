@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from twins_symptoms import OUTAGE, RECOVERY, Symptom, Symptoms
+from twins_symptoms import FAILED_SHARE, OUTAGE, RECOVERY, Symptom, Symptoms
 
 CONFIRMING_LEAD, CONFIRMING_OUTLIERS, REPETITIONS_MAX = 5, 7, 15
 # A run compares about 50 symptoms.
@@ -20,12 +20,16 @@ SIGNIFICANCE = 0.0005
 UNENDING = 9
 # Each member must take a put within this many seconds after a fault has ended. It is the timeout of a request.
 RECOVERY_MAX = 7
+# A pause of this many seconds has outlasted its fault, so failed calls do not explain it.
+STUCK = 15
 TIMED_OUT = "etcdserver: request timed out"
 
 
 def clearly_more(symptom: Symptom, value: float, baseline: float) -> bool:
     if symptom.is_duration:
         return value > 1.25 * baseline + 0.3
+    if symptom.kind == FAILED_SHARE:
+        return value > 1.25 * baseline + 0.05
     return value > (1.25 * baseline + 3 if baseline else 0)
 
 
@@ -43,10 +47,19 @@ class Pair(NamedTuple):
     def compare(self, symptom: Symptom) -> int:
         """Returns 1 if Quorate is clearly worse, -1 if etcd is, and otherwise 0."""
         # The applications' pauses already compare the recoveries.
-        if symptom == RECOVERY:
+        if symptom == RECOVERY or self.is_explained(symptom):
             return 0
         theirs, ours = self.etcd.get(symptom, 0), self.quorate.get(symptom, 0)
         return clearly_more(symptom, ours, self.baseline(symptom)) - clearly_more(symptom, theirs, ours)
+
+    def is_explained(self, symptom: Symptom) -> bool:
+        """Whether this is the pause of an activity for which both twins have a share of failed calls to compare instead.
+
+        Each call that draws an impaired member costs one deadline, so the pause only shows how many did so in a row.
+        """
+        share = Symptom(symptom.activity, FAILED_SHARE)
+        have_failed = share in self.etcd and share in self.quorate
+        return symptom.kind == "pause" and have_failed and self.quorate.get(symptom, 0) < STUCK
 
     def baseline(self, symptom: Symptom) -> float:
         """Returns the value that Quorate must not clearly exceed. It is usually etcd's.
@@ -96,7 +109,8 @@ class Suspicion:
     def outliers(self) -> int:
         """The number of Quorate's durations that clearly exceed etcd's longest. They reveal an intermittent stall."""
         longest = max(pair.baseline(self.symptom) for pair in self.pairs)
-        values = (pair.quorate.get(self.symptom, 0) for pair in self.pairs if self.symptom.is_duration)
+        pairs = (pair for pair in self.pairs if self.symptom.is_duration and not pair.is_explained(self.symptom))
+        values = (pair.quorate.get(self.symptom, 0) for pair in pairs)
         return sum(clearly_more(self.symptom, value, longest) for value in values)
 
     @property
@@ -110,7 +124,7 @@ class Suspicion:
 
     def __str__(self) -> str:
         theirs, ours = (
-            " ".join(f"{round(pair[n].get(self.symptom, 0), 1):g}" for pair in self.pairs) for n in range(2)
+            " ".join(f"{round(pair[n].get(self.symptom, 0), 2):g}" for pair in self.pairs) for n in range(2)
         )
         return f"{self.symptom} (etcd {theirs}; Quorate {ours})"
 

@@ -4,13 +4,14 @@ An application prints a line for each outcome. Its fields are separated by tabs:
 activity, the kind and a detail. These kinds have a special meaning, and every other kind is counted as a symptom:
 
     ok      The activity made progress. The longest time without progress is its pause.
+    error   A call failed. It is counted by its text.
     wrote   A write was acknowledged. The detail is its revision.
     read    The detail is the revision that was read, and the time at which the read began.
 """
 
 import itertools
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -29,12 +30,14 @@ class Symptom(NamedTuple):
         return self.kind in ("pause", "age")
 
 
-# The values are seconds or counts.
+# The values are seconds, counts or shares.
 Symptoms = dict[Symptom, float]
 # The longest time in which no client completed a put.
 OUTAGE = Symptom("all puts", "pause")
 # The time from the end of a fault until each member has taken a put.
 RECOVERY = Symptom("all members", "recovery")
+# The kind of the symptom that has the share of an activity's calls that failed.
+FAILED_SHARE = "failed share"
 # The wording of these errors depends on the system call or the timer that noticed the problem first.
 TRANSPORT_ERRORS = {
     "timeout": "deadline ?exceeded|Timeout(Exception|Error)|Read timed out",
@@ -97,6 +100,15 @@ class Journal:
         """Returns the activities that have made no progress since this time."""
         self.read()
         return [activity for (_, activity), times in self.progress.items() if times[-1] <= since]
+
+    def failed_shares(self, start: float, end: float) -> Symptoms:
+        """Returns the share of failed calls of each activity that had any, over all applications."""
+        self.read()
+        failed = Counter(each.activity for each in self.records if each.kind == "error" and start < each.time < end)
+        calls = failed.copy()
+        for (_, activity), times in self.progress.items():
+            calls[activity] += sum(start < time < end for time in times)
+        return {Symptom(activity, FAILED_SHARE): count / calls[activity] for activity, count in failed.items()}
 
     def symptoms(self, start: float, end: float) -> Symptoms:
         """Returns the total of each count, and the maximum of each duration, over all applications."""

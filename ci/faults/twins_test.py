@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from twins_rule import Pair, Suspicion, lopsided
-from twins_symptoms import OUTAGE, RECOVERY, Journal, Symptom
+from twins_symptoms import FAILED_SHARE, OUTAGE, RECOVERY, Journal, Symptom
 
 ERROR = Symptom("put", "error", "timeout")
 Draw = Callable[[random.Random], float]
@@ -59,6 +59,16 @@ class Rule(unittest.TestCase):
         lost = plain._replace(detail=f"{plain.detail}, possibly due to connection lost")
         self.assertEqual(Pair({plain: 2}, {lost: 1}).compare(lost), 0)
         self.assertEqual(Pair({}, {lost: 1}).compare(lost), 1)
+
+    def test_calls_that_fail_on_both_twins_are_compared_by_their_share(self) -> None:
+        pause, share = Symptom("get", "pause"), Symptom("get", FAILED_SHARE)
+        unlucky = Pair({pause: 3, share: 0.1}, {pause: 9, share: 0.12})
+        self.assertEqual([unlucky.compare(pause), unlucky.compare(share)], [0, 0])
+        self.assertEqual(Suspicion(pause, [unlucky]).outliers, 0)
+        self.assertEqual(Pair({pause: 9, share: 0.1}, {pause: 3, share: 0.3}).compare(share), 1)
+        self.assertEqual(Pair({pause: 1, ERROR: 1}, {pause: 12, ERROR: 4}).compare(pause), 1)
+        self.assertEqual(Pair({pause: 0.2}, unlucky.quorate).compare(pause), 1)
+        self.assertEqual(Pair(unlucky.etcd, {pause: 20, share: 0.1}).compare(pause), 1)
 
     def test_equal_servers_pass(self) -> None:
         self.assertLess(failure_rate(OUTAGE, election, election), 0.0005)
@@ -114,6 +124,7 @@ class Measurement(unittest.TestCase):
                 Symptom("put", "error", "etcdserver: no leader"): 1,
             }
             self.assertEqual(journal.symptoms(1, 10), expected)
+            self.assertEqual(journal.failed_shares(1, 10), {Symptom("put", FAILED_SHARE): 2 / 3})
 
 
 if __name__ == "__main__":
