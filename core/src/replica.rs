@@ -32,6 +32,7 @@ pub mod observer;
 pub mod poll;
 pub mod priority;
 pub mod space;
+pub mod stall;
 
 mod bottleneck;
 mod bump;
@@ -91,6 +92,7 @@ use restore::Restores;
 use results::Results;
 use snapshot::SnapshotReceiver;
 use space::Space;
+use stall::Stalls;
 use state_hash::StateHashes;
 use waiting::WaitingRequests;
 
@@ -204,6 +206,7 @@ pub struct Replica {
     candidacy: Candidacy,
     handovers: Handovers,
     space: Space,
+    stalls: Stalls,
     /// Whether the replica is inactive, after [`io::Output::Excluded`] or [`io::Output::OtherCluster`].
     is_excluded: bool,
     /// The store's revision at the applied index.
@@ -225,7 +228,7 @@ crate::at_rest! {
     Replica {
         temporary: raft_outputs, receiver, is_excluded, bump;
         parts: raft, leading, waiting, proposals, results, publication, reads, polls, leader_requests, leases, membership,
-            exclusion, pace, handovers, space, level;
+            exclusion, pace, handovers, space, stalls, level;
         lasting: config, member, now, status, leader_since, applied, snapshots_sent, hashes,
             candidacy, revision, compactor, restores, following, is_fenced, traffic, observer;
     }
@@ -277,6 +280,7 @@ impl Replica {
             candidacy: Candidacy::new(config.leader_priority),
             handovers: Handovers::new(member, &config),
             space: Space::default(),
+            stalls: Stalls::default(),
             is_excluded: false,
             revision: Revision(0),
             bump: None,
@@ -424,6 +428,7 @@ impl Replica {
         self.flush_reads(out);
         self.run_keep_alives(out);
         self.run_space(out);
+        self.run_stall(out);
         self.run_handover(out);
         self.check();
         self.notify(Observation::Outputs(&out[earlier_outputs..]));
@@ -609,6 +614,8 @@ impl Replica {
             PeerMessage::Choked { streak } => self.on_choked(from, streak),
             PeerMessage::History(message) => self.on_history_message(from, message, out),
             PeerMessage::CallsFail => self.on_calls_fail(from),
+            PeerMessage::AreYouWell => self.on_are_you_well(from, out),
+            PeerMessage::Well => self.on_well(from),
             PeerMessage::Throughput { bytes_per_second } => self.on_throughput(from, bytes_per_second),
             PeerMessage::RebuildForRoom { alarm, is_withdrawn } => self.on_rebuild_notice(alarm, is_withdrawn),
         }

@@ -27,6 +27,7 @@ mod replica_results;
 mod replica_snapshot;
 mod replica_snapshot_receiver;
 mod replica_space;
+mod replica_stall;
 mod replica_state_lost;
 mod room_scenarios;
 mod store_auth;

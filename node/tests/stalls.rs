@@ -1,5 +1,5 @@
 //! Tests that members keep their leader, and answer health checks and keep-alives, while a sync or an apply is stalled.
-//! Only a leader that stays behind the others is replaced.
+//! Only a leader that stays behind the others is replaced, and only a member that does so sends its clients away.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,7 +9,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 
 use crate::calls::{op, put};
-use crate::process::{Node, cluster, http_get, start_all, wait_for};
+use crate::process::{Node, cluster, http_get, start_all, try_http_get, wait_for};
 
 const LEASE: i64 = 7;
 const TTL: i64 = 600;
@@ -72,6 +72,24 @@ fn compile_stalling_sync(library: &Path, stall: &Path, stalled: &Path) {
     assert!(compiled.expect("the build needs a C compiler too").success());
 }
 
+async fn wait_until_healthy(node: &Node) {
+    let is_healthy =
+        async || try_http_get(node.client_port, "/health").is_ok_and(|page| page.starts_with("HTTP/1.1 200"));
+    wait_for("the member does not recover", node, is_healthy).await;
+}
+
+/// Returns three members. The syncs of each hang while `folder` has a file such as `0-stall`.
+fn cluster_with_own_stalls(folder: &Path) -> Vec<Node> {
+    let mut nodes = cluster(folder, 3);
+    for (at, node) in nodes.iter_mut().enumerate() {
+        let [library, stall, stalled] =
+            ["stall.so", "stall", "stalled"].map(|name| folder.join(format!("{at}-{name}")));
+        compile_stalling_sync(&library, &stall, &stalled);
+        node.preload(&library);
+    }
+    nodes
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_sync_delays_only_writes() {
     let folder = tempfile::tempdir().unwrap();
@@ -104,11 +122,7 @@ async fn a_stalled_sync_delays_only_writes() {
 async fn a_leader_with_a_hung_disk_hands_over_so_that_leases_work() {
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, at: usize| folder.path().join(format!("{at}-{name}"));
-    let mut nodes = cluster(folder.path(), 3);
-    for (at, node) in nodes.iter_mut().enumerate() {
-        compile_stalling_sync(&file("stall.so", at), &file("stall", at), &file("stalled", at));
-        node.preload(&file("stall.so", at));
-    }
+    let mut nodes = cluster_with_own_stalls(folder.path());
     let (leader, _) = start(&mut nodes).await;
     let (hung, healthy) = (&nodes[leader], &nodes[(leader + 1) % nodes.len()]);
     let hung_id = hung.status().await.leader;
@@ -130,6 +144,7 @@ async fn a_leader_with_a_hung_disk_hands_over_so_that_leases_work() {
     wait_for("the lease does not expire", healthy, has_expired).await;
 
     std::fs::remove_file(file("stall", leader)).unwrap();
+    wait_until_healthy(hung).await;
     hung.catch_up().await;
 }
 
@@ -201,4 +216,36 @@ async fn the_renewals_of_a_stream_wait_together_and_are_answered_in_order() {
         assert_eq!((reply.id, reply.ttl), (id, if id == LEASE { TTL } else { 0 }));
     }
     assert_eq!(replies.message().await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for timeouts"]
+async fn a_member_with_a_hung_disk_is_away_only_while_the_others_have_a_healthy_quorum() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, at: usize| folder.path().join(format!("{at}-{name}"));
+    let mut nodes = cluster_with_own_stalls(folder.path());
+    let (leader, _) = start(&mut nodes).await;
+    let [first, second] = [1, 2].map(|place| (leader + place) % nodes.len());
+    let (hung, mut kv) = (&nodes[first], nodes[leader].kv().await);
+    let shows = |path, text| try_http_get(hung.client_port, path).is_ok_and(|page| page.contains(text));
+    let is_away = async || shows("/health", "out of service: stalled: writes to its log");
+
+    std::fs::write(file("stall", first), "").unwrap();
+    kv.put(put("first", "v")).await.unwrap();
+    wait_for("the member does not leave", hung, is_away).await;
+    assert!(shows("/metrics", "quorate_member_stalled 1") && !shows("/version", "etcdserver"));
+    hung.wait_log("clients must use the other members");
+
+    std::fs::write(file("stall", second), "").unwrap();
+    kv.put(put("second", "v")).await.unwrap_err();
+    wait_for("the member does not come back", hung, async || shows("/version", "etcdserver")).await;
+    assert!(hung.status().await.errors.iter().any(|error| error.starts_with("stalled")));
+
+    std::fs::remove_file(file("stall", second)).unwrap();
+    wait_for("the member does not leave again", hung, is_away).await;
+
+    std::fs::remove_file(file("stall", first)).unwrap();
+    wait_until_healthy(hung).await;
+    hung.write("recovered").await.unwrap();
+    assert!(shows("/metrics", "quorate_member_stalled 0"));
 }

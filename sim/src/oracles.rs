@@ -57,6 +57,7 @@ mod restored;
 pub(crate) mod rules;
 pub(crate) mod sequence;
 pub(crate) mod space;
+pub(crate) mod stall;
 pub(crate) mod starvation;
 pub(crate) mod storage;
 pub(crate) mod tenants;

@@ -71,7 +71,7 @@ pub(crate) async fn why_unhealthy(config: &Config, endpoint: &str) -> Option<Cau
     problem.map(|problem| setup.explain(problem))
 }
 
-/// Returns the diagnosis for a member that closes connections because it is out of room.
+/// Returns the diagnosis for a member that closes connections because it is out of room or stalled.
 pub(super) async fn why_out_of_service(config: &Config, endpoint: &str) -> Option<Cause> {
     health(&for_inquiry(config), endpoint).await.filter(|it| matches!(it, Problem::OutOfService(_))).map(Cause::from)
 }

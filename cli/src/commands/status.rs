@@ -238,7 +238,7 @@ impl Row {
                 (if member.id == leader { "leader" } else { follower }, problem)
             }
             Err(_) if member.is_unstarted() => ("unknown", Some("was added but has never started")),
-            Err(Cause { kind: kind @ (kind::STARTING | HALTED | DIVERGED), problem, .. }) => {
+            Err(Cause { kind: kind @ (kind::STARTING | kind::STALLED | HALTED | DIVERGED), problem, .. }) => {
                 (*kind, Some(problem.as_str()))
             }
             Err(Cause { problem, .. }) => ("unknown", Some(problem.as_str())),

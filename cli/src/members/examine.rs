@@ -12,7 +12,7 @@ use quorate_api::quorate::upgrade::v1::LevelsRequest;
 use quorate_core::error::Error;
 use quorate_doctor::cause::Problem;
 pub(crate) use quorate_doctor::cluster::Records;
-use quorate_doctor::kind;
+use quorate_doctor::kind::{self, STALLED};
 use quorate_member::status::Reason;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -115,10 +115,10 @@ pub(crate) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
         let reports = fetch_reports(client.config(), running.map(|(endpoint, _)| endpoint.clone())).await;
         client.allow_members(reports.values().flat_map(|report| report.programs.keys().copied()));
         let mut urls = reports.into_values().next().map(|report| report.client_urls).unwrap_or_default();
-        let full = given
-            .iter()
-            .find(|(_, answer)| answer.as_ref().is_err_and(|cause| matches!(cause.kind, DISK_SPACE | MEMORY)));
-        if let Some((endpoint, _)) = full.filter(|_| urls.is_empty()) {
+        let aside = given.iter().find(|(_, answer)| {
+            answer.as_ref().is_err_and(|cause| matches!(cause.kind, DISK_SPACE | MEMORY | STALLED))
+        });
+        if let Some((endpoint, _)) = aside.filter(|_| urls.is_empty()) {
             let setup = setup::fetch(client.config(), endpoint).await;
             client.allow_members(setup.peers.iter().map(|peer| peer.id));
             urls = setup.client_urls;
@@ -164,7 +164,7 @@ pub(crate) fn several_clusters(count: usize) -> Failure {
 fn is_running(cause: &Cause) -> bool {
     matches!(
         cause.kind,
-        kind::STARTING | kind::LOST_QUORUM | DISK_SPACE | MEMORY | HALTED | DIVERGED | STALEMATE | LEARNER
+        kind::STARTING | kind::LOST_QUORUM | DISK_SPACE | MEMORY | STALLED | HALTED | DIVERGED | STALEMATE | LEARNER
     )
 }
 

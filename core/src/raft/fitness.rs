@@ -6,7 +6,7 @@ use alloc::collections::BTreeSet;
 use super::Raft;
 use super::quorum::{agreed, is_quorum};
 use crate::knob::Knob;
-use crate::{LogIndex, NodeId};
+use crate::{LogIndex, NodeId, WriteId};
 
 /// The number of election timeouts that a slow member leaves to the others. It campaigns afterwards, because the others
 /// may be slow too, or may lack entries.
@@ -135,6 +135,16 @@ impl Raft {
     /// Returns whether this member forms a quorum with `peers`, whatever their incarnations are.
     pub(crate) fn is_quorum_with(&self, peers: &BTreeSet<NodeId>) -> bool {
         is_quorum(self.log.config(), |id, _| id == self.id() || peers.contains(&id))
+    }
+
+    /// Returns whether `members` form a quorum, whatever their incarnations are.
+    pub(crate) fn is_quorum_of(&self, members: &BTreeSet<NodeId>) -> bool {
+        is_quorum(self.log.config(), |id, _| members.contains(&id))
+    }
+
+    /// Returns the latest write that is durable, and the latest one that was requested.
+    pub(crate) fn writes(&self) -> (WriteId, WriteId) {
+        (self.persisted, WriteId(self.next_write.0 - 1))
     }
 
     /// Returns the highest index that a quorum without this leader has reached. `reached` returns the index of an

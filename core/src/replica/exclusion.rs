@@ -332,6 +332,7 @@ impl Replica {
     /// Fails all waiting client requests with [`Error::Stopped`].
     pub(super) fn refuse_waiting(&mut self, out: &mut Vec<Output>) {
         for id in self.waiting.remove_all() {
+            self.handovers.forget(id);
             self.forget(id);
             out.push(refusal(id, Error::Stopped));
         }

@@ -68,6 +68,11 @@ impl Pace {
         ]
     }
 
+    /// Returns how long the next entry has been waiting for its commit.
+    pub(super) fn commit_waited(&self, now: Instant) -> Duration {
+        self.commit.waited(now)
+    }
+
     /// Returns how long the log or the applier has been working on its sample.
     fn waited(&self, now: Instant) -> Duration {
         self.log.waited(now).max(self.apply.waited(now))

@@ -148,6 +148,10 @@ pub enum PeerMessage {
     CallsFail,
     /// Helps the leader to decide how much history the cluster keeps.
     History(super::HistoryMessage),
+    /// Asks a voter whether it could serve the sender's clients, because the sender's log or applier makes no progress.
+    AreYouWell,
+    /// The reply to [`PeerMessage::AreYouWell`]. A member that is not well sends none.
+    Well,
 }
 
 impl PeerMessage {

@@ -96,6 +96,8 @@ layout! {
     Long(12) => RebuildForRoom { alarm, is_withdrawn },
     Long(13) => CallsFail,
     Long(14) => History(message),
+    Long(15) => AreYouWell,
+    Long(16) => Well,
 }
 
 impl PeerMessage {

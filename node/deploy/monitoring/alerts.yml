@@ -95,6 +95,14 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} is short of disk space"
           description: "See docs/operations/troubleshooting.md#full-disk."
 
+      - alert: QuorateMemberStalled
+        expr: quorate_member_stalled == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} does not sync its log or apply entries"
+          description: "See docs/operations/troubleshooting.md#hung-disk."
+
       - alert: QuorateInodesLow
         expr: quorate_disk_free_inodes < clamp_max(quorate_disk_inodes / 10, 1000)
         for: 5m

@@ -239,6 +239,23 @@ tests:
               summary: "a of quorate is short of disk space"
               description: "See docs/operations/troubleshooting.md#full-disk."
 
+  # QuorateMemberStalled
+  - interval: 1m
+    input_series:
+      - series: 'quorate_member_stalled{job="quorate",instance="a"}'
+        values: '0x9 1x20'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: QuorateMemberStalled
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: QuorateMemberStalled
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a of quorate does not sync its log or apply entries"
+              description: "See docs/operations/troubleshooting.md#hung-disk."
+
   # QuorateInodesLow
   - interval: 1m
     input_series:

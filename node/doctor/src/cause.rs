@@ -12,6 +12,8 @@ pub use crate::kind::{DISK_SPACE, MEMORY};
 pub(crate) const SHORT_OF_DISK: &str = "short of disk space";
 /// The beginning of a member's description of an index that is too large.
 pub(crate) const SHORT_OF_MEMORY: &str = "short of memory";
+/// The beginning of a member's description of a log or an applier that makes no progress.
+const STALLED: &str = "stalled: ";
 /// The beginning of the error of a member that has diverged.
 const DIVERGED: &str = "serves no clients, because its state";
 /// The advice for an index that is too large.
@@ -52,6 +54,12 @@ impl Cause {
         match error.starts_with(SHORT_OF_DISK) {
             true => Problem::ShortOfDisk(error.to_owned()).into(),
             false if error.starts_with(SHORT_OF_MEMORY) => Self::new(MEMORY, format!("is {error}"), SHRINK_INDEX),
+            false if error.starts_with(STALLED) => Self::new(
+                kind::STALLED,
+                format!("is {error}"),
+                "wait if its log shows that it is loading a snapshot. Otherwise check its disks: it resumes by itself once \
+                 they respond",
+            ),
             false if error.starts_with(DIVERGED) => Self::new(
                 kind::EXCLUDED,
                 error,

@@ -41,6 +41,8 @@ pub const NO_COMMIT: &str = "no-commit";
 pub const ALARM: &str = "alarm";
 /// A member serves no clients, because its state has diverged.
 pub const EXCLUDED: &str = "excluded";
+/// A member does not sync its log or apply entries, usually because its disk hangs.
+pub const STALLED: &str = "stalled";
 /// A member reports an error in its status that has no kind of its own.
 pub const ERROR: &str = "error";
 

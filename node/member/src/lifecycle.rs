@@ -4,7 +4,7 @@
 //! Both read them from the member's [`Gate`].
 //!
 //! ```text
-//!     ┌─────────────── out of room ──────────────────────────┐
+//!     ┌─────────────── out of room, or stalled ──────────────┐
 //!     ▼                                                      │
 //! Starting ──► Serving ──► HandingOver ──► Draining ──► Closing ──► Leaving ──► Stopped
 //!     └────────────────────────── stopped while starting ─────────────┘
@@ -24,6 +24,12 @@
 //!
 //! A member that [steps aside](quorate_core::replica::space) drains its clients as for a stop, and then starts again in
 //! the same process. The start waits until the member has room, and has caught up.
+//!
+//! # Stalled
+//!
+//! A member whose [disk hangs](quorate_core::replica::stall) leaves and returns in the same way. If the others lose their
+//! quorum meanwhile, it cannot catch up, and resumes with the state that it has. That state is no older than any that it
+//! has served, because the process is the same.
 
 use std::time::Duration;
 
@@ -31,6 +37,7 @@ use quorate_core::error::Error;
 use quorate_core::raft::Role;
 use quorate_core::reach;
 use quorate_core::replica::Replica;
+use quorate_core::replica::stall::{Stage, Stall, Verdict};
 use quorate_core::{Instant, LogIndex, RequestId, Term};
 
 mod gate;
@@ -112,6 +119,9 @@ pub(crate) struct Lifecycle {
     is_diverged: bool,
     is_removed: bool,
     is_aside: bool,
+    /// The member has served in this process, and nothing but a stall has kept it from doing so since.
+    has_served: bool,
+    stall: Option<Stall>,
     restores: Restores,
     /// The end of the [`PORT_PAUSE`], while it lasts.
     ports_paused_until: Option<Instant>,
@@ -122,8 +132,8 @@ pub(crate) struct Lifecycle {
 
 quorate_core::at_rest! {
     Lifecycle {
-        temporary: handover_timeout, are_clients_gone, is_excluded, is_diverged, is_aside, ports_paused_until;
-        lasting: step, handover_term, restores, is_removed, leadership, leadership_due;
+        temporary: handover_timeout, are_clients_gone, is_excluded, is_diverged, is_aside, stall, ports_paused_until;
+        lasting: step, has_served, handover_term, restores, is_removed, leadership, leadership_due;
     }
 }
 
@@ -139,6 +149,8 @@ impl Lifecycle {
             is_diverged: replica.is_diverged(),
             is_removed: false,
             is_aside: false,
+            has_served: false,
+            stall: None,
             restores: Restores::NONE,
             ports_paused_until: None,
             leadership: Leadership::Lost,
@@ -163,7 +175,8 @@ impl Lifecycle {
         let Self { leadership, is_diverged, is_removed, is_aside, restores, .. } = *self;
         let is_stopping = self.handover_timeout.is_some();
         let pauses_ports = self.ports_paused_until.is_some();
-        Gate { phase, leadership, is_diverged, is_removed, is_aside, is_stopping, pauses_ports, restores }
+        let stall = self.stall.map(|stall| stall.stage);
+        Gate { phase, leadership, is_diverged, is_removed, is_aside, stall, is_stopping, pauses_ports, restores }
     }
 
     /// When [`Lifecycle::advance`] is due at the latest.
@@ -219,7 +232,8 @@ impl Lifecycle {
     /// Takes all steps that are due at `now`. Returns whether consensus has to transfer the leadership.
     pub(crate) fn advance(&mut self, now: Instant, replica: &Replica) -> bool {
         self.is_diverged = self.is_excluded || replica.is_diverged();
-        (self.is_removed, self.is_aside) = (replica.is_removed(), replica.is_aside());
+        self.is_removed = replica.is_removed();
+        self.follow_absence(replica);
         self.restores = Restores::of(replica.restores());
         self.ports_paused_until.take_if(|until| now >= *until || !self.is_aside);
         self.follow_leadership(now, replica);
@@ -228,6 +242,20 @@ impl Lifecycle {
             self.step = next;
         }
         self.handover_term != handover_term
+    }
+
+    /// Notes whether the member is out of room or stalled.
+    fn follow_absence(&mut self, replica: &Replica) {
+        let has_other_cause = replica.is_aside() || self.is_diverged || self.is_removed;
+        self.has_served = (self.has_served || self.step == Step::Serving) && !has_other_cause;
+        // A starting member may take long to load a snapshot.
+        self.stall = replica.stall().filter(|stall| self.has_served || stall.stage == Stage::Log);
+        self.is_aside = replica.is_aside() || self.stall_verdict() == Some(Verdict::Leave);
+    }
+
+    /// Returns what a stall means for the clients that the member has or had.
+    fn stall_verdict(&self) -> Option<Verdict> {
+        self.stall.filter(|_| self.has_served).map(|stall| stall.verdict)
     }
 
     fn follow_leadership(&mut self, now: Instant, replica: &Replica) {
@@ -258,6 +286,9 @@ impl Lifecycle {
         match self.step {
             _ if is_stopping && self.gate().phase == Phase::Starting => {
                 Some(Step::Leaving { until: self.hand_over(now, replica) })
+            }
+            _ if self.stall_verdict() == Some(Verdict::Stay) && self.gate().phase == Phase::Starting => {
+                Some(Step::Serving)
             }
             Step::Storing { .. } | Step::Acknowledging { .. } | Step::Publishing { .. } | Step::AwaitingVote { .. }
                 if self.is_aside =>

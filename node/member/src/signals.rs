@@ -7,6 +7,7 @@ use std::any::Any;
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::NodeId;
+use quorate_core::replica::stall::Stage;
 use quorate_core::request::Alarm;
 use quorate_core::store::View;
 
@@ -15,6 +16,15 @@ use crate::service::maintenance::{alarm_text, alarms, concerns};
 
 /// The beginning of the error in the status of a member that has diverged. `quoratectl` recognizes it.
 const DIVERGED: &str = "serves no clients, because its state is wrong or lost";
+
+/// Describes a stall for the log, the status and the health checks. `quoratectl` recognizes the first word.
+#[must_use]
+pub fn stall_text(stage: Stage) -> &'static str {
+    match stage {
+        Stage::Log => "stalled: writes to its log do not complete",
+        Stage::Apply => "stalled: it does not apply committed entries",
+    }
+}
 
 /// Why a member is not ready for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +105,7 @@ impl Signals {
             listed_alarms: alarms(active.iter().copied()),
             own_alarms: types(&|alarm| concerns(*alarm, member)),
             stopping_alarms: types(&|alarm| alarm.excluded().is_none()),
-            status_error: (gate.is_diverged() && !follows_etcd).then_some(DIVERGED),
+            status_error: (gate.is_diverged() && !follows_etcd).then_some(DIVERGED).or(gate.stall().map(stall_text)),
         }
     }
 }

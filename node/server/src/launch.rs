@@ -71,6 +71,7 @@ mod recover;
 mod route;
 mod setup;
 mod sizing;
+mod stall;
 mod status_line;
 
 pub(crate) use check::check_config;
@@ -364,6 +365,7 @@ fn spawn_background_tasks(
         task::spawn(corruption::log_alarms(Arc::clone(server))),
         task::spawn(disk_space::monitor(Arc::clone(server), disks)),
         task::spawn(disk_space::explain_alarms(Arc::clone(server))),
+        task::spawn(stall::report(Arc::clone(server))),
         task::spawn(v2::warn_if_open(Arc::clone(server), config.has_v2)),
         task::spawn(Arc::clone(server).monitor_memory()),
         task::spawn(sizing::follow_memory(sizing, Arc::clone(server))),

@@ -53,6 +53,7 @@ situations! {
     CacheHit "the proxy answers from its cache" = proxy.cache_hits,
     DiskRefusal "a write is refused for lack of disk space",
     SteppedAside "a member steps aside for lack of disk space",
+    Stall "a stalled member turns its clients away",
     FinishedBackup "a backup finishes on a small disk",
     CanceledBackup "a backup is canceled for lack of disk space",
     ArchiveUpload "an archiver uploads an object",

@@ -4,6 +4,8 @@
 //! Otherwise the leader becomes slow while all clients continue. A slow leader must hand over, and it must be able to lead
 //! again once it is fast.
 //!
+//! If a member hangs, the outage may then spread to a majority, so that the member has to take its clients back.
+//!
 //! Except under that slow leader, only failover clients are active, because the others can saturate a slow machine.
 
 use std::collections::BTreeMap;
@@ -19,8 +21,10 @@ use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
 use crate::env::situations::Situation;
 use crate::nemesis::faults::heal_all;
-use crate::nemesis::stragglers::afflict;
+use crate::nemesis::stragglers::{HUNG, afflict};
+use crate::oracles::stall::reaction_time;
 use crate::oracles::{Oracle, Oracles, Verdict, Violation};
+use crate::plan::draw::one_of;
 use crate::plan::schedule::{Ailment, Fault};
 use crate::plan::swarm::{Setup, Stream};
 
@@ -49,6 +53,10 @@ enum Step {
     Lasting {
         began: Nanos,
         since: Nanos,
+    },
+    /// Only a minority is healthy until this time.
+    Spread {
+        until: Nanos,
     },
     /// The faults have ended, and this member is asked to lead again.
     Recovering {
@@ -134,9 +142,11 @@ impl Outage {
             }
             Step::Lasting { since, .. } => {
                 if now >= since + if env.setup.requires_failover { FAILOVER_TIME } else { 2 * SECOND } {
-                    self.heal(env, oracles, probe, now);
+                    self.spread_or_heal(env, oracles, probe, now);
                 }
             }
+            Step::Spread { until } if now >= until => self.heal(env, oracles, probe, now),
+            Step::Spread { .. } => self.keep_writing(env, oracles, probe, now),
             Step::Recovering { member } => self.await_recovery(env, probe, now, member)?,
             Step::Settling { .. } | Step::Calm { .. } | Step::Over => {}
         }
@@ -184,13 +194,33 @@ impl Outage {
         // How soon the cluster replaces a slow leader is not up to clients.
         oracles.failover.require_progress(env.setup.requires_failover.then_some(now));
         self.step = Step::Lasting { began, since: now };
+        self.keep_writing(env, oracles, probe, now);
+        Ok(())
+    }
+
+    /// Writes now and then, because a disk hangs only if it has work.
+    fn keep_writing(&mut self, env: &mut Env, oracles: &mut Oracles, probe: &mut Probe, now: Nanos) {
         if now >= self.due && !probe.is_probing() {
             let faulty = self.faults.iter().fold(0, |members, fault| members | fault.members());
             let healthy = env.members().into_iter().find(|member| faulty >> member & 1 == 0);
             probe.send_step(env, oracles, now, healthy.expect("a majority is healthy"), 0);
             self.due = now + WRITE_PAUSE;
         }
-        Ok(())
+    }
+
+    /// Ends the outage, or first lets any number of the healthy members fail too, so that they have no quorum.
+    fn spread_or_heal(&mut self, env: &mut Env, oracles: &mut Oracles, probe: &mut Probe, now: Nanos) {
+        let hangs = |member: usize| env.machines[member].sync_delay.max(env.machines[member].apply_delay) >= HUNG;
+        if !env.members().into_iter().any(hangs) || self.rng.chance(1, 4) {
+            return self.heal(env, oracles, probe, now);
+        }
+        oracles.failover.require_progress(None);
+        let healthy = Vec::from_iter(env.members().into_iter().filter(|member| env.is_well(now, *member)));
+        let spared = one_of(&mut self.rng, &[0, env.setup.members / 2]);
+        for member in healthy.into_iter().skip(spared) {
+            afflict(env, now, member, one_of(&mut self.rng, &[Ailment::HungSyncs, Ailment::Hung, Ailment::Down]));
+        }
+        self.step = Step::Spread { until: now + reaction_time(env) + 2 * SECOND };
     }
 
     fn heal(&mut self, env: &mut Env, oracles: &mut Oracles, probe: &mut Probe, now: Nanos) {

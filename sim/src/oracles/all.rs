@@ -30,6 +30,7 @@ use super::rest::Rest;
 use super::restart::Restarts;
 use super::rules::Rules;
 use super::space::Space;
+use super::stall::Stalls;
 use super::starvation::Starvation;
 use super::storage::DeepChecks;
 use super::terms::Terms;
@@ -74,6 +75,7 @@ pub(crate) struct Oracles {
     pub(crate) restarts: Restarts,
     pub(crate) rules: Rules,
     pub(crate) space: Space,
+    pub(crate) stalls: Stalls,
     pub(crate) starvation: Starvation,
     pub(crate) stateless_leader: StatelessLeader,
     pub(crate) suspicions: Suspicions,
@@ -117,6 +119,7 @@ impl Oracles {
             restarts: Restarts::default(),
             rules: Rules::default(),
             space: Space::new(policies.quota_bytes),
+            stalls: Stalls::default(),
             starvation: Starvation::new(knobs.heartbeat),
             stateless_leader: StatelessLeader::default(),
             suspicions: Suspicions::default(),
@@ -137,6 +140,7 @@ impl Oracles {
         self.audit.observe_start(member);
         self.copies.observe_start(member);
         self.leadership.observe_start(member);
+        self.stalls.observe_start(member);
         self.starvation.observe_start(member);
         self.terms.observe_start(member);
         self.rules.observe_start(member);

@@ -122,6 +122,9 @@ impl Oracles {
         let is_awaited = raft.match_indexes().any(|it| raft.awaited_by(Reader::Follower(it.member)).is_some());
         env.situations.note_if(is_awaited, Situation::FollowerFromDisk);
         env.situations.note_if(raft.awaited_by(Reader::Applier).is_some(), Situation::ApplierFromDisk);
+        let gate = process.gate();
+        env.situations.note_if(gate.stall().is_some() && gate.turns_clients_away(), Situation::Stall);
+        self.suspicions.tolerate(self.stalls.check_turn(env, now, member, process))?;
         self.disk_space.observe_turn(process);
         self.decided.observe_log(now, raft.status().last, raft.entries_after(raft.status().commit));
         if is_deep {

@@ -179,6 +179,8 @@ oracles! {
     Session = "session" in ["oracles/restart.rs"],
     /// A stopping member hands its leadership over first, and finishes the calls that it has accepted.
     Stop = "stop" in ["host/gate.rs"],
+    /// A member whose disk hangs turns its clients away if, and only if, the other voters have a healthy quorum.
+    Stall = "stall" in ["oracles/stall.rs"],
     /// A rolling restart of a healthy cluster fails no call, and no member reports a missing leader.
     Rolling = "rolling" in ["final_phase/rolling_restart.rs"],
     /// A member can store its applied state, and keeps the one that its durable log continues.

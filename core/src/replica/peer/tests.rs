@@ -9,7 +9,7 @@ use super::PeerMessage;
 use crate::format::codec;
 
 /// Messages in hexadecimal, without the version byte, and their debug output.
-const GOLDEN: [(&str, &str); 36] = [
+const GOLDEN: [(&str, &str); 38] = [
     (
         "00 02 03 01 00",
         "Raft(Message { term: Term(2), incarnation: Incarnation(3), is_normal: true, body: BootstrapQuery })",
@@ -82,6 +82,8 @@ const GOLDEN: [(&str, &str); 36] = [
     ),
     ("80 0e 01", "History(WantCapacity)"),
     ("80 0e 02", "History(HasRetention)"),
+    ("80 0f", "AreYouWell"),
+    ("80 10", "Well"),
 ];
 
 fn frame(hex: &str) -> Bytes {

@@ -3,7 +3,7 @@
 use quorate_core::error::Error;
 use quorate_member::status::Reason;
 
-use super::{Cause, DISK_SPACE, SHORT_OF_DISK, SHORT_OF_MEMORY};
+use super::{Cause, DISK_SPACE, SHORT_OF_DISK, SHORT_OF_MEMORY, STALLED};
 use crate::{kind, runbook};
 
 /// A known reason why an endpoint cannot be used. The strings are details that appear in the message.
@@ -83,11 +83,11 @@ impl Problem {
         row.map(|(_, problem)| problem.clone())
     }
 
-    /// Classifies the text of a failed `/health`, if the reason is the lack of a leader, of commits or of room.
+    /// Classifies the text of a failed `/health`, if the reason is a stall, or the lack of a leader, of commits or of room.
     pub fn of_health(text: &str) -> Option<Self> {
         let page: serde_json::Value = serde_json::from_str(text).ok()?;
         let reason = page["reason"].as_str()?;
-        if let Some(at) = reason.find(SHORT_OF_DISK).or_else(|| reason.find(SHORT_OF_MEMORY)) {
+        if let Some(at) = [SHORT_OF_DISK, SHORT_OF_MEMORY, STALLED].iter().find_map(|cause| reason.find(cause)) {
             return Some(Self::OutOfService(reason[at..].to_owned()));
         }
         if Self::of_writes(reason) == Some(Self::NoCommit) {

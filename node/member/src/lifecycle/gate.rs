@@ -1,13 +1,14 @@
 //! Decides how a member treats connections, calls and streams in each lifecycle phase.
 
 use quorate_core::error::Error;
+use quorate_core::replica::stall::Stage;
 use quorate_core::{Revision, restore};
 
 use crate::client::UNREACHABLE;
 use crate::status::{Code, Status};
 
 /// The phases of a member's process, in their order. A member may skip phases. If it has drained its clients because
-/// it is out of room, it returns from [`Phase::Closing`] to [`Phase::Starting`].
+/// it is out of room or stalled, it returns from [`Phase::Closing`] to [`Phase::Starting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     /// The member has not caught up with the leader, or has not published its name and client URLs. It serves no call.
@@ -86,6 +87,7 @@ pub struct Gate {
     pub(super) is_removed: bool,
     /// The member has stepped aside, and cannot begin to catch up yet.
     pub(super) is_aside: bool,
+    pub(super) stall: Option<Stage>,
     /// The member was told to stop.
     pub(super) is_stopping: bool,
     pub(super) pauses_ports: bool,
@@ -117,6 +119,12 @@ impl Gate {
         self.restores.is_awaited || self.restores.is_paused
     }
 
+    /// The part of the member that has stalled, whether or not the member has sent its clients away for that.
+    #[must_use]
+    pub fn stall(self) -> Option<Stage> {
+        self.stall
+    }
+
     /// Whether the member's state is wrong or lost.
     pub(crate) fn is_diverged(self) -> bool {
         self.is_diverged
@@ -135,7 +143,7 @@ impl Gate {
         self.phase >= Phase::Draining || self.has_left()
     }
 
-    /// Whether the member has drained its clients, and waits for room.
+    /// Whether the member has drained its clients, and waits for room or for its disk.
     fn has_left(self) -> bool {
         self.phase == Phase::Starting && self.is_aside
     }

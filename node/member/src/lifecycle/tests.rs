@@ -22,6 +22,7 @@ pub(crate) const SERVING: Gate = Gate {
     is_diverged: false,
     is_removed: false,
     is_aside: false,
+    stall: None,
     is_stopping: false,
     pauses_ports: false,
     restores: Restores::NONE,

@@ -11,7 +11,7 @@ use quorate_core::error::Error;
 use quorate_core::replica::io::Request::ReadIndex;
 use quorate_core::store::View;
 use quorate_member::service::check_not_diverged;
-use quorate_member::signals::{Absence, Signals};
+use quorate_member::signals::{Absence, Signals, stall_text};
 
 use super::{metrics, query};
 use crate::grpc::{Caller, Server};
@@ -58,8 +58,10 @@ enum Unhealthy {
 impl Server {
     /// Returns the obstacles that keep this member from serving, if there are any.
     pub(crate) fn why_out_of_service(&self) -> Option<String> {
-        let errors = self.obstacles.borrow().errors().reduce(|all, next| format!("{all}; {next}"));
-        errors.filter(|_| !self.catch_up.gate().is_healthy())
+        let gate = self.catch_up.gate();
+        let stall = gate.stall().map(|stage| stall_text(stage).to_owned());
+        let errors = self.obstacles.borrow().errors().chain(stall).reduce(|all, next| format!("{all}; {next}"));
+        errors.filter(|_| !gate.is_healthy())
     }
 
     fn current_signals(&self) -> Signals {

@@ -1,5 +1,5 @@
 //! Applies a member's [`Gate`] to client connections: holds them while the member starts, and drains them when it stops
-//! or is out of room.
+//! or steps aside.
 
 use std::future::{Future, pending};
 use std::io::Cursor;
@@ -22,7 +22,7 @@ use super::opening;
 /// stays silent for this long is stuck or gone.
 const SILENCE_MAX: Duration = Duration::from_millis(700);
 
-/// A member that is out of room takes an HTTP/2 client for a gRPC client if no request follows its preface in this time.
+/// A member that has stepped aside takes an HTTP/2 client for a gRPC client if no request follows its preface in this time.
 const REQUEST_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// A held client that sends more than this before its first request is passed on to the limits of HTTP/2.
@@ -59,7 +59,7 @@ impl ConnectionGate {
     /// A gRPC client waits for the server's first frame before it sends calls on a connection, so it keeps using its other
     /// endpoints. curl and health probes send their request at once, and still reach `/health` and `/metrics`.
     ///
-    /// A member that is out of room closes the connections of the API's clients, because it may stay away for long, and
+    /// A member that has stepped aside closes the connections of the API's clients, because it may stay away for long, and
     /// some clients try another member only after a connection error.
     pub(super) async fn hold(&self, mut stream: Stream) -> Option<Stream> {
         let is_away = |gate: Gate| gate.turns_clients_away() && gate.phase() != Phase::Draining && !gate.closes_ports();

@@ -184,6 +184,8 @@ metrics! {
     disk_needed: gauge("quorate_disk_needed_bytes"),
     /// Whether the member is short of disk space (1) or not (0).
     disk_short: gauge("quorate_disk_short"),
+    /// Whether the member's log or applier has stalled, usually because its disk hangs (1) or not (0).
+    stalled: gauge("quorate_member_stalled"),
     /// Whether the member refuses puts because no quorum has room (1) or not (0).
     puts_refused: gauge("quorate_puts_refused"),
     /// Whether the cluster serves no data because it awaits a restore (1) or not (0).

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use quorate_core::error::Error;
 use quorate_core::raft::Role;
+use quorate_core::replica::Replica;
+use quorate_core::replica::stall::Verdict;
 use quorate_core::{Instant, Term};
 use quorate_member::lifecycle::{Admission, Phase, StreamKind, handover_timeout};
 
@@ -28,6 +30,14 @@ pub(super) struct Lifecycle {
     /// heard a leader and accepted its handover within that turn.
     handover: Option<(Term, Instant)>,
     ports_paused_since: Option<Instant>,
+}
+
+fn has_verdict(replica: &Replica, verdict: Verdict) -> bool {
+    replica.stall().is_some_and(|stall| stall.verdict == verdict)
+}
+
+fn has_stepped_aside(replica: &Replica) -> bool {
+    replica.is_aside() || has_verdict(replica, Verdict::Leave)
 }
 
 impl Lifecycle {
@@ -63,14 +73,19 @@ impl Lifecycle {
             !process.replica().is_aside() || gate.turns_clients_away() || gate.phase() == Phase::HandingOver,
             "a member that has stepped aside turns its clients away",
         )?;
+        require(
+            gate.phase() != Phase::Starting || !gate.turns_clients_away() || has_stepped_aside(process.replica()),
+            "a member stays away only while it is full or stalled",
+        )?;
         match gate.phase() {
             Phase::Starting => require(
                 matches!(before, None | Some(Phase::Starting | Phase::Closing)),
                 "a member drains its clients before it starts again",
             ),
-            Phase::Serving => {
-                require(before <= Some(Phase::Serving), "a member that has drained catches up before it serves")
-            }
+            Phase::Serving => require(
+                before <= Some(Phase::Serving) || has_verdict(process.replica(), Verdict::Stay),
+                "a member that has drained catches up before it serves, unless it is stalled and needed",
+            ),
             _ => Ok(()),
         }
     }
@@ -82,7 +97,7 @@ impl Lifecycle {
         }
         let due = *self.ports_paused_since.get_or_insert(now) + PORT_PAUSE_MAX;
         policies.expect(
-            process.replica().is_aside() && now < due && process.deadline() <= due,
+            has_stepped_aside(process.replica()) && now < due && process.deadline() <= due,
             "only a member that has stepped aside pauses its ports, and it reopens them in time",
         );
     }
@@ -103,7 +118,8 @@ impl Lifecycle {
         {
             self.handover = Some((status.term, now));
         }
-        let is_away = replica.is_aside() && gate.phase() == Phase::Starting;
+        // A stall does not concern a member that has yet to serve.
+        let is_away = (replica.is_aside() || gate.turns_clients_away()) && gate.phase() == Phase::Starting;
         let ending = gate.interruption(StreamKind::Endless, true);
         if replica.is_diverged() || is_away || replica.is_removed() || gate.phase() >= Phase::Closing {
             return require(
