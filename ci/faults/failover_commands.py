@@ -132,6 +132,7 @@ DIRECT = [
 LAST = [
     Step("snapshot save {directory}/last.db"),
     Step("restore {directory}/last.db --yes --pause 1s --save-dir {directory}", "To undo this|runs etcd", (0, 1)),
+    Step("member can-stop {good_id}", "must not stop", (1,)),
     Step("member add new --learner --peer-urls=unix://localhost:8", r"Member +(?P<new>\w+) added"),
     Step("member promote {new}", "in sync with leader", (1,)),
     Step("member update {new} --peer-urls=unix://localhost:8"),

@@ -238,7 +238,8 @@ def add_member(twin: Twin, host: int) -> None:
 
 def remove_member(twin: Twin, host: int) -> None:
     identifier, member = twin.member_id(host), twin.members.pop(host)
-    twin.change_members(min(twin.members), "remove", f"{identifier:x}")
+    consent = [] if twin.server.name == "etcd" else ["--yes"]
+    twin.change_members(min(twin.members), "remove", f"{identifier:x}", *consent)
     check_member_list(twin, min(twin.members))
     member.stop(signal.SIGTERM)
     shell(f"find {member.data} -mindepth 1 -delete")

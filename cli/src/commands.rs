@@ -24,6 +24,7 @@ mod lock;
 mod ls;
 mod maintenance;
 mod member;
+mod member_quorum;
 mod migrate;
 mod mirror;
 mod move_leader;

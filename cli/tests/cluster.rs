@@ -19,6 +19,7 @@ mod learner;
 mod lock;
 mod login;
 mod member_names;
+mod member_quorum;
 mod mirror;
 mod names;
 mod private_files;

@@ -11,15 +11,16 @@ use quorate_storage::room::{Room, new_member_bytes};
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::member_quorum::confirm_removal;
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::go;
 use crate::line::Context;
 use crate::members::member_name;
 use crate::peer_urls::parse_peer_urls;
 use crate::print::{MemberAdded, MemberPromoted, MemberRemoved, MemberUpdated};
 use crate::tool::Tool;
+use crate::{confirm, go};
 
 const NO_MEMBER: &str = "member ID is not provided";
 
@@ -36,6 +37,7 @@ pub(super) const ADD_FLAGS: &[Flag] = &[
     Flag::bool("learner", "add the member as a non-voting learner"),
     PEER_URLS,
 ];
+pub(super) const REMOVE_FLAGS: &[Flag] = &[confirm::YES];
 pub(super) const UPDATE_FLAGS: &[Flag] = &[PEER_URLS];
 pub(super) const LIST_FLAGS: &[Flag] =
     &[Flag::string("consistency", "l", "read consistency: linearizable (l) or serializable (s)")];
@@ -121,6 +123,7 @@ async fn store_bytes(client: &Client) -> Result<u64> {
 /// `member remove`.
 pub(super) async fn remove(context: &Context) -> Result<()> {
     let (client, id) = member(context).await?;
+    confirm_removal(context, &client, id).await?;
     let response = once_healthy(context, || client.member_remove(MemberRemoveRequest { id })).await?;
     context.printer.show(&MemberRemoved { id, response })
 }

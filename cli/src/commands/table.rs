@@ -225,6 +225,15 @@ const COMMANDS: &[Command] = &[
         .example("member add m4 --peer-urls=http://10.0.0.4:2380")
         .flags(member::ADD_FLAGS)
         .formats(&[Json, Protobuf, Simple]),
+    command(Cluster, "member can-stop", |c| member_quorum::can_stop(c).boxed())
+        .about("Checks that the cluster keeps a quorum without a member")
+        .usage("<member name or ID> [options]")
+        .example("member can-stop m1")
+        .notes(member_quorum::CAN_STOP_NOTES)
+        .flags(member_quorum::CAN_STOP_FLAGS)
+        .completes(&[Member])
+        .formats(&[Simple])
+        .of(OWN),
     command(Cluster, "member list", |c| member::list(c).boxed())
         .at_most(0)
         .about("Lists all members")
@@ -243,6 +252,8 @@ const COMMANDS: &[Command] = &[
         .about("Removes a member")
         .usage("<member name or ID>")
         .example("member remove 8211f1d0f64f3269")
+        .flags(member::REMOVE_FLAGS)
+        .etcdctl_flags(&[])
         .completes(&[Member])
         .formats(&[Json, Protobuf, Simple]),
     command(Cluster, "member update", |c| member::update(c).boxed())

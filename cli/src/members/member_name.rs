@@ -49,6 +49,16 @@ pub(crate) async fn resolve(
     Ok((client, choose(&members, text, number)?))
 }
 
+/// Returns the ID of the one of `members` that `text` names.
+pub(crate) fn find(members: &[Member], text: &str) -> Result<u64> {
+    let number = id::member(text).ok().filter(|id| members.iter().any(|member| member.id == *id));
+    let label = |it: &Member| if it.name.is_empty() { format!("{:x}", it.id) } else { it.name.clone() };
+    let mut labels = Vec::from_iter(members.iter().map(label));
+    labels.sort();
+    let unknown = Failure::bad_args(format!("no member is named {text:?}. The members are {}", labels.join(", ")));
+    if text.is_empty() { Err(unknown) } else { choose(members, text, number.ok_or(unknown)) }
+}
+
 /// A member's ID takes precedence over another member's name, so that a command which has worked keeps its meaning.
 fn choose(members: &[Member], text: &str, number: Result<u64>) -> Result<u64> {
     if members.iter().any(|member| number == Ok(member.id)) {

@@ -86,7 +86,7 @@ async fn a_context_follows_the_members_of_its_cluster() {
     assert_eq!(added, format!("Added {m2} to the context c.\nAdded {m3} to the context c.\n"));
     assert!(!is_stale());
 
-    home.run(&format!("--endpoints {m1} --command-timeout 60s member remove m3"), 0);
+    home.run(&format!("--endpoints {m1} --command-timeout 60s member remove m3 --yes"), 0);
     members.pop().unwrap().stop(Duration::ZERO).await;
     home.run("--context c put k v", 0);
     assert!(doctor().contains(&format!("it still lists {m3}")), "{}", doctor());

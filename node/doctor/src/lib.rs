@@ -15,6 +15,7 @@ pub mod kind;
 pub mod migration;
 mod page;
 mod placement;
+pub mod quorum;
 mod quotas;
 pub mod reports;
 mod runbook;

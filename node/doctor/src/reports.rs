@@ -100,6 +100,17 @@ impl Setups {
         self.0.get(&(cluster, member)).map_or(0, |reported| reported.setup.leader_priority)
     }
 
+    /// Whether a member reports that its vote does not count.
+    pub(crate) fn lacks_vote(&self, cluster: u64, member: u64) -> bool {
+        self.0.get(&(cluster, member)).is_some_and(|reported| reported.setup.lacks_vote)
+    }
+
+    /// Whether the member `from` has a connection that it has dialled to `to`. Returns `None` if that is unknown.
+    pub(crate) fn connects(&self, cluster: u64, from: u64, to: u64) -> Option<bool> {
+        let peer = self.0.get(&(cluster, from))?.setup.peers.iter().find(|peer| peer.id == to)?;
+        Some(peer.failure.is_none())
+    }
+
     /// Names a much better place for the leader of `cluster`. It is no finding, because the clients' place is unknown.
     pub(crate) fn placement_note(&self, cluster: &Cluster) -> Option<String> {
         let reports = self.0.range((cluster.id, 0)..=(cluster.id, u64::MAX));

@@ -19,6 +19,8 @@ pub struct Setup {
     /// Whether the member's data makes it a cluster of one, although `--initial-cluster` lists others.
     pub ignores_initial_cluster: bool,
     pub leader_priority: u64,
+    /// Whether the member's vote does not count, for example while it recovers from a lost disk.
+    pub lacks_vote: bool,
     pub peers: Vec<Peer>,
     pub data_loss: Option<DataLoss>,
     /// Whether the member was restored offline, and waits for others with the same state.
@@ -62,6 +64,7 @@ impl Setup {
             has_unused_peer_certificate: page["unused_peer_certificate"] == true,
             ignores_initial_cluster: page["ignores_initial_cluster"] == true,
             leader_priority: page["leader_priority"].as_u64().unwrap_or(0),
+            lacks_vote: page["lacks_vote"] == true,
             peers,
             data_loss: DataLoss::parse(&page),
             waits_after_restore: page["waits_after_restore"] == true,

@@ -114,7 +114,7 @@ fn a_cluster_that_has_shrunk_is_restored_although_its_members_have_the_former_li
     home.connect(&cluster.endpoints()[..3].join(","), "");
     for member in (3..7).rev() {
         let began = Instant::now();
-        while !home.command(&format!("member remove m{member}")).output().unwrap().status.success() {
+        while !home.command(&format!("member remove m{member} --yes")).output().unwrap().status.success() {
             assert!(began.elapsed() < Duration::from_secs(120), "m{member} cannot be removed");
             thread::sleep(Duration::from_millis(200));
         }

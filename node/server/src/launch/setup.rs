@@ -57,6 +57,7 @@ fn page(config: &MemberConfig, server: &Server, directory: &Directory) -> Value 
         "voters_without_data": Vec::from_iter(loss.voters.iter().map(label)),
         "is_quorum_lost": loss.is_quorum_lost,
         "waits_after_restore": server.member.with_raft(Raft::waits_after_restore),
+        "lacks_vote": !server.migration.follows_etcd() && !server.member.with_raft(Raft::is_settled_voter),
         "leader_priority": config.leader_priority,
         "peers": peers.collect::<Vec<_>>(),
     })
