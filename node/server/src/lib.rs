@@ -36,6 +36,7 @@ pub mod grpc;
 pub mod http;
 pub mod http2;
 pub mod json_gateway;
+mod lasting;
 pub mod launch;
 pub mod listener;
 mod migration;

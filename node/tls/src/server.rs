@@ -55,6 +55,8 @@ pub struct Rejected {
     pub reason: String,
     /// Whether the client just closed the connection, as TCP health checks do.
     pub is_closed: bool,
+    /// Whether the client has reset the connection, as the kernel does for a process that exits.
+    pub is_reset: bool,
     /// Whether the client has taken too long.
     pub is_late: bool,
     /// The server name that the client requested (SNI).
@@ -70,8 +72,9 @@ impl Rejected {
     #[must_use]
     pub fn new(error: &io::Error) -> Box<Self> {
         let is_closed = error.kind() == io::ErrorKind::UnexpectedEof;
+        let is_reset = matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe);
         let is_late = error.kind() == io::ErrorKind::TimedOut;
-        Box::new(Self { reason: handshake::explain(error), is_closed, is_late, ..Self::default() })
+        Box::new(Self { reason: handshake::explain(error), is_closed, is_reset, is_late, ..Self::default() })
     }
 }
 
@@ -113,8 +116,8 @@ impl Acceptor {
             Ok(Err(error)) => error,
             Err(_) => handshake::timed_out(),
         };
-        let Rejected { reason, is_closed, is_late, .. } = *Rejected::new(&error);
-        Err(Box::new(Rejected { reason, is_closed, is_late, ..*client }))
+        let Rejected { reason, is_closed, is_reset, is_late, .. } = *Rejected::new(&error);
+        Err(Box::new(Rejected { reason, is_closed, is_reset, is_late, ..*client }))
     }
 
     async fn handshake(&self, mut io: Stream, address: Option<IpAddr>, client: &mut Rejected) -> io::Result<Accepted> {
