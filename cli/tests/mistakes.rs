@@ -79,6 +79,41 @@ fn peer_certificates_from_different_authorities() {
 
 #[test]
 #[ignore = "slow: waits for timeouts"]
+fn a_peer_refuses_the_certificate_of_a_member() {
+    let flags = format!(
+        "{PEER_FILES} --listen-peer-urls=https://$p# --initial-advertise-peer-urls=https://$p# \
+         --initial-cluster=m0=https://$p0,m1=https://$p1"
+    );
+    let stranger = "--peer-cert-file=$dir/other/members/m1/peer.crt --peer-key-file=$dir/other/members/m1/peer.key";
+    Site::new()
+        .run(CERTIFICATES)
+        .run(OTHER_CERTIFICATES)
+        .healthy(2, &flags)
+        .run("user add root:right")
+        .run("user grant-role root root")
+        .run("auth enable")
+        .start(&[1], 2, &format!("{flags} {stranger}"))
+        .names("$c1 --user=root:right", "remote error: tls: unknown certificate authority", "--peer-cert-file")
+        .names("$c0 --user=root:right", "certificate is signed by an unknown authority", "--peer-trusted-ca-file");
+}
+
+#[test]
+#[ignore = "slow: waits for timeouts"]
+fn new_addresses_that_the_flags_do_not_list() {
+    let moved = "--listen-peer-urls=http://$free --initial-advertise-peer-urls=http://$free";
+    Site::new()
+        .healthy(2, "")
+        .start(&[1], 2, moved)
+        .names("$c1", "it does not answer at the peer URLs in the member list", "waiting does not help")
+        .kill(&[0])
+        .names("$c1", "Its peer URLs are not those in the member list", "!wait, or")
+        .start(&[0], 2, "")
+        .start(&[1], 2, &format!("{moved} --initial-cluster=m0=http://$p0,m1=http://$free"))
+        .until("--endpoints=$c0 member list", &["m1, http://$free"]);
+}
+
+#[test]
+#[ignore = "slow: waits for timeouts"]
 fn a_missing_initial_member_and_another_token() {
     Site::new()
         .start(&[0, 1], 3, "")

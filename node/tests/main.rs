@@ -3,6 +3,7 @@
 //! The tests form one binary, because compiling and linking take longer than most tests. To run the tests of one file,
 //! pass its module name, for example `--test all members::`.
 
+mod addresses;
 mod applier;
 mod archive;
 mod audit;

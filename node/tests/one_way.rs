@@ -20,7 +20,6 @@ async fn a_member_that_cannot_be_dialled_gets_a_snapshot_and_completes_a_quorum(
     nodes[2].flag("--listen-peer-urls", &format!("https://127.0.0.1:{}", free_port()));
     start_all(&mut nodes);
     nodes.iter().for_each(Node::wait_counts);
-    nodes[0].wait_log("cannot reach a peer at its URLs");
 
     nodes[2].terminate();
     for _ in 0..3 {
@@ -36,6 +35,7 @@ async fn a_member_that_cannot_be_dialled_gets_a_snapshot_and_completes_a_quorum(
     let has_sent = |node: &Node| node.log().contains("finished sending a snapshot");
     wait_for("the sender logs no end", &nodes[0], async || nodes.iter().any(has_sent)).await;
 
+    nodes[0].wait_log("cannot reach a peer at its URLs");
     nodes[0].kill();
     put(&nodes[1]).await;
     put(&nodes[2]).await;

@@ -3,9 +3,15 @@
 //! Whenever the records change, the member compares its own record with its configuration. It repeats its proposal
 //! until the two match. A single proposal is not enough, because it can be lost, or be overwritten by a delayed
 //! proposal from an earlier process.
+//!
+//! A member that has moved publishes its peer URLs in the same way, but only [on request](Replica::move_to).
+
+use alloc::string::String;
+use alloc::vec::Vec;
 
 use super::{Config, Replica};
 use crate::command::Command;
+use crate::request::MemberChange;
 use crate::store::Members;
 use crate::{Instant, NodeId};
 
@@ -25,11 +31,13 @@ pub(super) struct Publication {
     retry_at: Option<Instant>,
     /// The number of proposals that the current leader was sent.
     tries: u32,
+    /// The peer URLs to which this member is moving.
+    destination: Option<Vec<String>>,
 }
 
 crate::at_rest! {
     Publication {
-        temporary: retry_at, tries;
+        temporary: retry_at, tries, destination;
         lasting: is_current;
     }
 }
@@ -43,10 +51,12 @@ impl Publication {
 
     /// Updates `is_current` by comparing the record of `member` with its configuration.
     pub(super) fn compare(&mut self, member: NodeId, config: &Config, records: &Members) {
+        let was_current = self.is_current;
         self.is_current = config.publish.as_ref().is_none_or(|own| {
             records.get(member).is_some_and(|record| record.name == own.name && record.client_urls == own.client_urls)
         });
-        if self.is_current {
+        // A pending retry of a move must not delay the first proposal of the name.
+        if self.is_current || was_current {
             (self.retry_at, self.tries) = (None, 0);
         }
     }
@@ -82,9 +92,26 @@ impl Replica {
         self.membership.records.get(self.member).is_some_and(|record| record.is_learner)
     }
 
-    /// Proposes this member's name and client URLs if its record differs from them.
+    /// Makes this member put `peer_urls` into its record from the next step on, or with `None` leave its peer URLs alone.
+    pub fn move_to(&mut self, peer_urls: Option<Vec<String>>) {
+        self.publication.destination = peer_urls;
+    }
+
+    /// Returns the change that gives this member's record the URLs of its destination, unless it has them.
+    fn next_move(&self) -> Option<MemberChange> {
+        let destination = self.publication.destination.as_ref()?;
+        let differs = self.membership.records.get(self.member)?.peer_urls != *destination;
+        differs.then(|| MemberChange::Update { id: self.member, peer_urls: destination.clone() })
+    }
+
+    /// Proposes this member's name and URLs if its record differs from them.
     pub(super) fn publish(&mut self) {
-        if self.publication.is_current || self.publication.retry_at.is_some_and(|at| self.now < at) {
+        let next_move = self.next_move();
+        if self.publication.is_current && next_move.is_none() {
+            (self.publication.retry_at, self.publication.tries) = (None, 0);
+            return;
+        }
+        if self.publication.retry_at.is_some_and(|at| self.now < at) {
             return;
         }
         self.publication.retry_at = None;
@@ -98,7 +125,12 @@ impl Replica {
             let doublings = (self.publication.tries / RETRIES_PER_DOUBLING).min(DOUBLINGS_MAX);
             self.publication.retry_at = Some(self.now + self.config.read_retry * (1 << doublings));
             self.publication.tries = self.publication.tries.saturating_add(1);
-            self.proposals.propose_via_leader(Command::Publish(own));
+            if !self.publication.is_current {
+                self.proposals.propose_via_leader(Command::Publish(own));
+            }
+            if let Some(change) = next_move {
+                self.proposals.propose_via_leader(Command::Members(change));
+            }
         }
     }
 }

@@ -128,6 +128,11 @@ impl Setups {
                     "{name} has existing data of its own cluster, so it ignores the other members in --initial-cluster."
                 ));
             }
+            if setup.is_displaced && !setup.peers.is_empty() {
+                notes.push(format!(
+                    "{name} has other peer URLs in its flags than in the member list. Correct its flags, or run member update."
+                ));
+            }
             if setup.has_unused_peer_certificate {
                 notes.push(format!(
                     "{name} does not use TLS for peers: it has --peer-cert-file, but no https:// URL. To enable TLS, use \

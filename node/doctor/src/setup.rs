@@ -25,6 +25,8 @@ pub struct Setup {
     pub data_loss: Option<DataLoss>,
     /// Whether the member was restored offline, and waits for others with the same state.
     pub waits_after_restore: bool,
+    /// Whether the member's flags give it other peer URLs than the member list.
+    pub is_displaced: bool,
 }
 
 /// The result of the member's latest attempt to dial another member.
@@ -68,6 +70,7 @@ impl Setup {
             peers,
             data_loss: DataLoss::parse(&page),
             waits_after_restore: page["waits_after_restore"] == true,
+            is_displaced: page["is_displaced"] == true,
         }
     }
 
@@ -109,7 +112,19 @@ impl Setup {
                 Cause::new(cause.kind, format!("{}. It {problems}", cause.problem), advice)
             }
             None if problems.is_empty() => cause,
-            None => Cause { advice: format!("{}. This member {problems}", cause.advice), ..cause },
+            None if self.is_displaced => Cause::new(
+                cause.kind,
+                format!("{}. Its peer URLs are not those in the member list, and it {problems}", cause.problem),
+                format!(
+                    "start a majority of the members. If they have new addresses, give each the current URLs of all in \
+                     --initial-cluster, and its own in --initial-advertise-peer-urls: see {}",
+                    runbook::MOVES
+                ),
+            ),
+            None => {
+                let moves = format!("If members have new addresses, see {}", runbook::MOVES);
+                Cause { advice: format!("{}. This member {problems}. {moves}", cause.advice), ..cause }
+            }
         }
     }
 }
@@ -147,6 +162,14 @@ impl Peer {
                 "check --peer-cert-file, --peer-trusted-ca-file and the scheme of the peer URLs on both members"
                     .to_owned(),
             ),
+            "dismissed" => (
+                error.as_str(),
+                format!(
+                    "{name}'s log has the reason. If it refuses the source address, give this member a peer certificate that \
+                     covers the address from which it connects"
+                ),
+            ),
+            "misplaced" => (error.as_str(), format!("waiting does not help: see {}", runbook::MOVES)),
             _ => (
                 error.as_str(),
                 format!("check that {name}'s --listen-peer-urls has that scheme and port, and read its log"),

@@ -49,7 +49,7 @@ use quorate_core::entry::Recovered;
 use quorate_core::format::wal::Damage;
 use quorate_core::raft::eviction::{EvictedPrefix, StoredLog};
 use quorate_core::replica::{self, Replica, RevisionAges};
-use quorate_core::store::TooNew;
+use quorate_core::store::{Members, TooNew};
 use quorate_core::{BootId, Generation, Instant, LogIndex, NodeId, Revision};
 
 use crate::applier::{self, Applier, OpenError};
@@ -68,7 +68,7 @@ mod tests;
 use alone::{Forcing, check_has_data, check_may_be_new, expelled, go_on_alone, has_others};
 pub use bump::BumpOptions;
 pub use conflict::{Conflict, Inventory, Stamp};
-use conflict::{check_owner, last_index};
+use conflict::{check_owner, last_index, members_after};
 pub use log::{BootOptions, BootResult, OpenedLog, create_log_of, create_restored_log, discard_log, open_log};
 use log::{open_checked_log, read_prefix};
 pub use restorable::is_sound_quorum;
@@ -172,6 +172,8 @@ pub struct Started<D, B: Backends> {
     /// If this member is a forced copy, they may still run as the original cluster. A hello would give them the copy's
     /// address. They would dial it, be told that they were removed, and exit.
     pub removed_peers: Vec<NodeId>,
+    /// The member records at the end of the log, which may not be committed yet.
+    pub logged_members: Members,
 }
 
 /// A step that [`start`] reports for logging.
@@ -395,6 +397,7 @@ fn recover<S: Storage>(
     let view = &applier.published().view;
     let (leases, members) = (applier.leases(), applier.members());
     let mut removed_peers = expelled(&recovered, applied);
+    let logged_members = members_after(&recovered, &members, applied);
     let log = StoredLog { prefix, recovered };
     let replica = Replica::new(config, log, applied, &leases, members, options.now).with_state(
         view.revision(),
@@ -419,7 +422,7 @@ fn recover<S: Storage>(
     let replica = if is_state_lost { replica.without_state() } else { replica };
     let replica = if options.begins_with_majority { replica.beginning_with_majority() } else { replica };
     removed_peers.extend(replica.removed_peers());
-    Ok(Started { wal, applier, replica, result, removed_peers })
+    Ok(Started { wal, applier, replica, result, removed_peers, logged_members })
 }
 
 /// The error for entries that are `missing` between `log` and an applied state that ends at `applied`.

@@ -120,6 +120,11 @@ impl Driver {
         self.replica.stream_opened(to);
     }
 
+    /// See [`Replica::move_to`]. Takes effect in the next turn.
+    pub fn move_to(&mut self, peer_urls: Option<Vec<String>>) {
+        self.replica.move_to(peer_urls);
+    }
+
     /// Reports that the last client of a stopping member has disconnected. Takes effect in the next turn.
     pub fn clients_gone(&mut self) {
         self.lifecycle.clients_gone();

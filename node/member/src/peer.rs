@@ -4,7 +4,9 @@
 pub mod applicant;
 pub mod inquiry;
 pub mod link;
+pub mod place;
 pub mod roster;
+pub mod seat;
 
 use std::time::Duration;
 
@@ -18,7 +20,10 @@ pub const EXCLUSION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub const REMOVED_DELAY: Duration = Duration::from_secs(1);
 
 /// The lowest and highest peer protocol versions that this build supports.
-const PROTOCOL: (u32, u32) = (1, 1);
+const PROTOCOL: (u32, u32) = (1, PLACE_PROTOCOL);
+
+/// The first protocol version in which the receiver of a hello checks the sender's [`pb::Place`].
+const PLACE_PROTOCOL: u32 = 2;
 
 /// The beginning of the reason for refusing a member of another cluster. (etcd's text)
 pub const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
@@ -70,10 +75,10 @@ pub enum HelloError {
 }
 
 impl Identity {
-    /// Builds the first message of a stream to member `to`. `urls` are this member's peer URLs.
+    /// Builds a hello without a place for member `to`. `urls` are this member's peer URLs.
     #[must_use]
-    pub fn hello(self, to: NodeId, urls: &[String]) -> pb::Message {
-        let hello = pb::Hello {
+    pub fn hello(self, to: NodeId, urls: &[String]) -> pb::Hello {
+        pb::Hello {
             cluster_id: self.cluster.0,
             member_id: self.member.0,
             incarnation: self.incarnation.0,
@@ -81,18 +86,26 @@ impl Identity {
             protocol_max: PROTOCOL.1,
             to: to.0,
             peer_urls: urls.to_vec(),
-        };
-        pb::Message { message: Some(pb::message::Message::Hello(hello)) }
+            place: None,
+        }
     }
 
-    /// Validates the first message of a stream, and returns the sender's ID and peer URLs.
+    /// Validates the first message of a stream, and returns its hello.
     ///
     /// # Errors
     /// See [`HelloError`].
-    pub fn check(self, first: Option<pb::Message>) -> Result<(NodeId, Vec<String>), HelloError> {
+    pub fn check(self, first: Option<pb::Message>) -> Result<pb::Hello, HelloError> {
         let Some(pb::Message { message: Some(pb::message::Message::Hello(hello)) }) = first else {
             return Err(HelloError::Missing);
         };
+        self.check_hello(&hello).map(|()| hello)
+    }
+
+    /// Checks that `hello` is meant for this member.
+    ///
+    /// # Errors
+    /// See [`HelloError`].
+    pub fn check_hello(self, hello: &pb::Hello) -> Result<(), HelloError> {
         if hello.cluster_id != self.cluster.0 {
             return Err(HelloError::Cluster { theirs: hello.cluster_id, ours: self.cluster.0 });
         }
@@ -102,7 +115,7 @@ impl Identity {
         if hello.protocol_max < PROTOCOL.0 || hello.protocol_min > PROTOCOL.1 {
             return Err(HelloError::Protocol { min: hello.protocol_min, max: hello.protocol_max });
         }
-        Ok((NodeId(hello.member_id), hello.peer_urls))
+        Ok(())
     }
 }
 

@@ -65,6 +65,7 @@ mod from_etcd;
 mod leaderless;
 mod observer;
 mod open;
+mod place;
 mod ports;
 mod rebuild;
 mod recover;
@@ -188,7 +189,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     service_manager::set_status("opening the data directory, or joining the cluster");
     let Opened { data_dir, mut started, restored, others, helper_urls, epoch } =
         open::member(&config, &connector, is_excluded).await?;
-    let flagged_cluster = config.cluster;
+    let flagged = &*config;
     let config = restored.as_ref().unwrap_or(&config);
     let sizing = config.sizing(data_dir.log_options());
     let sizes = crate::config::sizes(sizing, quorate_system::memory::Memory::of_process());
@@ -199,7 +200,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
         data_dir.forget_restored_cluster()?;
     }
     let (metrics, activity) = start_telemetry(config, id, &ports, &connector)?;
-    let (directory, opened_streams) = dial_peers(config, &started, stage, &others, connector, &metrics);
+    let directory = Directory::new(place::roster(flagged, &data_dir, &started, stage), connector, &metrics);
+    let opened_streams = dial_peers(config, &directory, &started, stage, &others);
     let lost_incarnation = started.applier.is_state_lost().then(|| inquiry::own_incarnation(started.replica.raft()));
 
     let restores = started.replica.restores();
@@ -226,7 +228,7 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     let member = Member::start(parts, following, Box::new(sizing::for_applier(sizing)));
     let archive_orders = archiver.as_ref().map(|archiver| archiver.orders.clone());
     let archiving = archiver
-        .map(|archiver| archiver.start(id, [cluster, flagged_cluster], awaits_restore, member.clone(), &metrics));
+        .map(|archiver| archiver.start(id, [cluster, flagged.cluster], awaits_restore, member.clone(), &metrics));
     let server = Arc::new_cyclic(|this| Server {
         this: this.clone(),
         flags: config.flags.clone(),
@@ -252,6 +254,8 @@ async fn start(config: &MemberConfig, is_excluded: bool) -> Result<Running, Laun
     background_tasks.push(task::spawn(observer::announce_awaited_restore(member.gate())).abort_handle());
     background_tasks.push(task::spawn(rebuild).abort_handle());
     background_tasks.push(task::spawn(ages::save(Arc::clone(&server), data_dir.ages_file())).abort_handle());
+    let moves = place::follow(Arc::clone(&server), Arc::clone(&directory), data_dir.place_files());
+    background_tasks.push(task::spawn(moves).abort_handle());
     if let Some(incarnation) = lost_incarnation {
         let waiting = exclusion::wait(member.clone(), Arc::clone(&directory), helper_urls, incarnation);
         background_tasks.push(task::spawn(waiting).abort_handle());
@@ -320,15 +324,11 @@ fn start_telemetry(
 /// that peer opens.
 fn dial_peers(
     config: &MemberConfig,
+    directory: &Arc<Directory>,
     started: &Recovered,
     stage: Stage,
     others: &Others,
-    connector: Connector,
-    metrics: &Arc<Metrics>,
-) -> (Arc<Directory>, broadcast::Receiver<NodeId>) {
-    let Identity { cluster, member, incarnation, .. } = *started.replica.raft().identity();
-    let identity = peer::Identity { cluster, member, incarnation };
-    let directory = Directory::new(identity, texts(&config.advertise_peer_urls), connector, metrics);
+) -> broadcast::Receiver<NodeId> {
     directory.allow_duplex(peer_trust(config));
     directory.set_election_timeout(config.election_timeout);
     let opened_streams = directory.opened_streams();
@@ -338,7 +338,7 @@ fn dial_peers(
     started.removed_peers.iter().for_each(|id| directory.remove(*id));
     others.iter().for_each(|(id, urls)| directory.connect(*id, urls));
     directory.update(&started.applier.members());
-    (directory, opened_streams)
+    opened_streams
 }
 
 fn peer_trust(config: &MemberConfig) -> peer::Trust {

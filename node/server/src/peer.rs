@@ -24,6 +24,7 @@ pub mod exclusion;
 mod failure;
 pub mod join;
 pub(crate) mod names;
+mod opening;
 mod outgoing;
 mod probe;
 mod round_trips;
@@ -35,13 +36,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_core::NodeId;
 use quorate_core::format::codec;
 use quorate_member::peer::CLUSTER_MISMATCH;
+use quorate_member::peer::seat::{Objection, ProcessId};
 use tokio::sync::mpsc;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 pub use accept::router;
 pub use directory::{Directory, Network};
+pub(crate) use failure::Failure;
 pub use quorate_member::peer::{HelloError, Identity};
 pub(crate) use trust::Trust;
 
@@ -93,6 +97,20 @@ const SPARE: &[u8; KEEP_ALIVE_BYTES] = &[0];
 /// The size with which a keep-alive counts in a queue, so that keep-alives cannot pile up.
 const KEEP_ALIVE_BYTES: usize = 1;
 
+/// The header of a [`Refusal::Misplaced`] that has the number of the refusing process, or no digits if it has none.
+const PROCESS: &str = "quorate-process";
+
+/// The header with which a refusal reports an [`Objection::Duplicate`].
+const DUPLICATE: &str = "quorate-duplicate";
+
+/// Returns the process that has sent `status`, if that is a [`Refusal::Misplaced`].
+fn objector(status: &tonic::Status) -> Option<ProcessId> {
+    Some(ProcessId(status.metadata().get(PROCESS)?.to_str().ok()?.parse().ok()))
+}
+
+/// A process that keeps being refused tries again within this time, even if it also dials a URL that does not respond.
+const OBJECTION_PAUSE_MAX: Duration = Duration::from_secs(6);
+
 /// Why this member refuses a stream.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
@@ -102,11 +120,20 @@ enum Refusal {
     Removed,
     #[error("a member runs Quorate 0.2.0 or earlier, but all members must run 0.5.0 or later")]
     Outdated,
+    #[error("a process is refused as member {:x}, because {why}", .member.0)]
+    Misplaced { member: NodeId, why: Objection, by: ProcessId },
 }
 
 impl From<Refusal> for tonic::Status {
     fn from(refusal: Refusal) -> Self {
-        Self::failed_precondition(refusal.to_string())
+        let mut status = Self::failed_precondition(refusal.to_string());
+        if let Refusal::Misplaced { by, .. } = refusal {
+            status.metadata_mut().insert(PROCESS, by.0.map_or(MetadataValue::from_static("none"), MetadataValue::from));
+        }
+        if let Refusal::Misplaced { why: Objection::Duplicate, .. } = refusal {
+            status.metadata_mut().insert(DUPLICATE, MetadataValue::from_static("true"));
+        }
+        status
     }
 }
 

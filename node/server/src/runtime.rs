@@ -332,6 +332,12 @@ impl Member {
         self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::Wake))]);
     }
 
+    /// Sets the peer URLs that this member puts into its record, if it is moving.
+    pub(crate) fn move_to(&self, peer_urls: Option<Vec<String>>) {
+        self.shared.driver.with(|worker| worker.driver.move_to(peer_urls));
+        self.shared.driver.send([DriverItem::Event(Event::Input(replica::io::Input::Wake))]);
+    }
+
     /// Processes frames from a peer.
     pub fn receive(&self, from: NodeId, frames: impl IntoIterator<Item = Bytes>) {
         let items = frames.into_iter().map(|frame| DriverItem::Event(Event::Frame(from, frame)));

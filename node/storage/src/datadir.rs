@@ -13,6 +13,8 @@
 //! <data-dir>/member/expendable/      exists if a rebuild may delete the data to make room, instead of moving it aside
 //! <data-dir>/member/forced           exists while `--force-new-cluster` is spent (see forced.rs)
 //! <data-dir>/member/original         text: identifies the directory of the last start, so that a copy is recognized
+//! <data-dir>/member/copied           exists until the cluster has accepted a copy as the member (see place.rs)
+//! <data-dir>/member/peer-urls        text: the peer URLs in the flags, so that a change of them is recognized
 //! <data-dir>/member/provisional-revision  text: the revision that a restored cluster raises (see provisional.rs)
 //! <data-dir>/member/awaits-restore   exists if the first start found the cluster's history in the archive (see awaited.rs)
 //! <data-dir>/member/differs          text: how the state of a migrating member differs from etcd's
@@ -44,6 +46,7 @@ pub use self::expendable::ExpendableMark;
 pub use self::inspect::Inspection;
 pub(crate) use self::lock::FlockGuard;
 use self::lock::{LOCK, Lock};
+pub use self::place::PlaceFiles;
 use crate::file_disk::{FileDisk, sync_dir, write_atomically};
 use crate::file_system::{disk_bytes, log_options};
 use crate::fjall::{FjallBackends, Options};
@@ -62,6 +65,7 @@ mod lock;
 mod log_dir;
 mod log_owner;
 mod original;
+mod place;
 mod provisional;
 mod restored_cluster;
 

@@ -3,6 +3,7 @@
 use quorate_core::entry::Configuration;
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, LogIndex, NodeId};
+use quorate_member::peer::place::{Flags, Marks};
 
 use super::archive::ArchiverThread;
 use super::connections::Connections;
@@ -23,6 +24,7 @@ pub(crate) struct Machine {
     pub(crate) id: Option<NodeId>,
     /// The member is started with the flags for joining a running cluster.
     pub(crate) joins: bool,
+    pub(crate) address: Address,
     /// The data directory records that the member was removed.
     pub(crate) removed: bool,
     /// The highest feature level that the installed build supports.
@@ -100,6 +102,17 @@ pub(crate) struct Machine {
     pub(crate) rng: Rng,
 }
 
+/// Where a member's peers reach it, and what the member knows about that.
+#[derive(Default)]
+pub(crate) struct Address {
+    /// The only URL that leads to the member. Until it moves, any URL in its record does.
+    pub(crate) url: Option<String>,
+    /// The peer URLs in the member's flags, once a move has rewritten them.
+    pub(crate) flags: Option<Flags>,
+    /// The marks in its data directory.
+    pub(crate) marks: Marks,
+}
+
 /// A copy of a machine's disks.
 pub(crate) struct Image {
     pub(crate) log: SimDisk,
@@ -117,6 +130,7 @@ impl Machine {
         Self {
             id: (number < setup.members).then(|| initial_member_id(number)),
             joins: false,
+            address: Address::default(),
             removed: false,
             supported_level: setup.first_level(),
             advertised_level: setup.first_level(),
@@ -186,6 +200,7 @@ impl Machine {
     pub(crate) fn replace_disk(&mut self) {
         self.disk.wipe();
         self.backends.wipe();
+        self.address.marks = Marks::default();
         (self.is_normal, self.is_log_damaged, self.had_partial_start) = (false, false, false);
         (self.has_new_disk, self.removed) = (true, false);
         self.config = (LogIndex(0), Configuration::default());

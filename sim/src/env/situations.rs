@@ -80,6 +80,7 @@ situations! {
     QuietClients "an idle cluster serves quiet clients",
     Restore "a restore replaces the data",
     PrefixRefusal "a prefix quota refuses a write",
+    NewAddress "a member gets a new address",
 
     // The effects of faults. `nemesis/effects.rs` assigns them to the kinds of fault.
     Kill "kill: a process dies",

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use quorate_core::raft::succession::Streams;
 use quorate_core::{Instant, NodeId};
 use quorate_member::driver::Frame;
-use quorate_member::peer::link::{CLOSE_DELAY, DialEnd, Link, Output, Side, StreamId};
+use quorate_member::peer::link::{CLOSE_DELAY, Contact, DialEnd, Link, Output, Side, StreamId};
 
 use self::connection::{Arrival, Connection, EndState, PipeState};
 use self::dialling::Dial;
@@ -70,6 +70,11 @@ impl Transports {
     /// Returns the link of the process on `machine` with `peer`.
     pub(crate) fn link(&self, machine: usize, peer: NodeId) -> Option<&Link> {
         Some(&self.processes.get(&machine)?.peers.get(&peer)?.link)
+    }
+
+    /// Returns the signs of life of `peer` that the process on `machine` has seen.
+    pub(crate) fn contact(&self, machine: usize, peer: NodeId) -> Contact {
+        self.link(machine, peer).map(Link::contact).unwrap_or_default()
     }
 
     /// Returns whether a process has not yet noticed that its peer has closed a connection, or has lost it in a power cut.

@@ -36,7 +36,7 @@ impl Host<'_> {
         let is_another = self.env.machines[to].id != Some(receiver);
         if let Some(own) = self.env.machines[to].process.as_ref().filter(|_| is_another).map(|it| it.identity()) {
             let hello = Identity { member: sender, ..own }.hello(receiver, &[]);
-            assert!(own.check(Some(hello)).is_err(), "{} accepts a stream that is meant for {receiver}", own.member);
+            assert!(own.check_hello(&hello).is_err(), "{} accepts a stream that is meant for {receiver}", own.member);
         }
         if is_another || !self.env.network.is_open(from, to) || epoch < self.env.machines[from].frames_valid_since {
             self.env.trace.event(now, Kind::Network, to, from as u64, &[], || {

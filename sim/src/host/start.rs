@@ -6,7 +6,7 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::store::TooNew;
 use quorate_core::{LogIndex, NodeId};
 use quorate_member::boot::{BootError, BootResult, is_sound_quorum};
-use quorate_member::peer::{applicant, inquiry};
+use quorate_member::peer::{applicant, inquiry, place};
 use quorate_member::wal;
 
 use super::Host;
@@ -22,7 +22,7 @@ use crate::nemesis::faults::destroy_log;
 use crate::oracles::lost_state::check_started_state;
 use crate::oracles::storage::{check_boot_result, check_log_was_replaceable};
 use crate::oracles::{Oracle, Verdict};
-use crate::plan::addresses::initial_member_id;
+use crate::plan::addresses::{initial_member_id, peer_url};
 use crate::plan::swarm::Stream;
 
 /// The delay before a member is started again, if no peer could tell it the membership.
@@ -96,6 +96,7 @@ impl Host<'_> {
                     memory: machine.memory,
                     leader_priority: machine.priority,
                     awaits_restore: self.env.setup.awaits_restore,
+                    place: Some((self.peer_flags(member, id), machine.address.marks.clone())),
                     ..Flags::default()
                 },
                 (&machine.disk, &machine.backends),
@@ -231,6 +232,14 @@ impl Host<'_> {
         self.oracles.check_published_state(self.env, now, member)?;
         self.env.schedule_turns(now, member);
         Ok(())
+    }
+
+    /// Returns the peer URLs in the flags of a member. Its operator keeps them up to date after a `member update`.
+    fn peer_flags(&self, machine: usize, id: NodeId) -> place::Flags {
+        self.env.machines[machine].address.flags.clone().unwrap_or_else(|| {
+            let recorded = self.oracles.membership.latest().get(&id).map(|record| record.peer_urls.clone());
+            place::Flags { advertised: recorded.unwrap_or_else(|| vec![peer_url(machine, 2380)]), ..Default::default() }
+        })
     }
 
     /// Returns the options for the member's start, or `None` if it cannot start now.

@@ -21,6 +21,36 @@ pub struct Hello {
     /// Where the sender is reached: a member that has fallen behind may not know yet, and must be able to answer.
     #[prost(string, repeated, tag = "7")]
     pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Absent in release 0.5.0, and if the process has started by following etcd.
+    #[prost(message, optional, tag = "8")]
+    pub place: ::core::option::Option<Place>,
+}
+/// Where a process runs. From this, its peers decide whether it is the member or a copy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Place {
+    /// A random number that tells the processes of one member apart.
+    #[prost(uint64, tag = "1")]
+    pub process_id: u64,
+    #[prost(enumeration = "Standing", tag = "2")]
+    pub standing: i32,
+    /// Whether the sender's files are a copy that the cluster has not accepted yet.
+    #[prost(bool, tag = "3")]
+    pub is_copy: bool,
+    /// The sender's peer URLs in its flags.
+    #[prost(string, repeated, tag = "4")]
+    pub flagged_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The sender's peer URLs in its own member records.
+    #[prost(string, repeated, tag = "5")]
+    pub recorded_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The sender's commit index, which shows whose records are newer.
+    #[prost(uint64, tag = "6")]
+    pub commit_index: u64,
+    /// The receiver's peer URLs in the sender's --initial-cluster.
+    #[prost(string, repeated, tag = "7")]
+    pub receiver_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the sender has dialled a URL that its member records have for the receiver.
+    #[prost(bool, tag = "8")]
+    pub is_dialled_url_recorded: bool,
 }
 /// Messages in order; any of them may be lost as a whole, none in part.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -100,6 +130,39 @@ pub struct Member {
     pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "5")]
     pub is_learner: bool,
+}
+/// How the peer URLs in a member's flags relate to those in its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Standing {
+    /// They differ, and --initial-cluster does not confirm the flags.
+    Stray = 0,
+    /// They have agreed at some time since the process started.
+    Home = 1,
+    /// They differ, and --initial-cluster confirms the flags.
+    Moving = 2,
+}
+impl Standing {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Stray => "STRAY",
+            Self::Home => "HOME",
+            Self::Moving => "MOVING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STRAY" => Some(Self::Stray),
+            "HOME" => Some(Self::Home),
+            "MOVING" => Some(Self::Moving),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 #[cfg(feature = "grpc")]

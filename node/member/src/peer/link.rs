@@ -76,6 +76,15 @@ pub struct Route {
     pub spare: Option<StreamId>,
 }
 
+/// The signs of life of a peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Contact {
+    /// Whether any stream is open.
+    pub is_open: bool,
+    /// The number of ticks so far in which bytes have arrived.
+    pub live_ticks: u64,
+}
+
 /// One member's view of its streams with one peer.
 #[derive(Debug)]
 pub struct Link {
@@ -92,6 +101,9 @@ pub struct Link {
     stall: Stall,
     has_failed: bool,
     is_stalled: bool,
+    /// Whether bytes have arrived during this tick.
+    has_arrival: bool,
+    live_ticks: u64,
     /// The latest [`Output::Report`].
     reported: Streams,
 }
@@ -99,7 +111,7 @@ pub struct Link {
 quorate_core::at_rest! {
     Link {
         temporary: has_failed, is_stalled;
-        lasting: ends, dial_timeout, peer_timeout, routes, redials, pace, stall, reported;
+        lasting: ends, dial_timeout, peer_timeout, routes, redials, pace, stall, has_arrival, live_ticks, reported;
     }
 }
 
@@ -117,6 +129,8 @@ impl Link {
             stall: Stall::default(),
             has_failed: false,
             is_stalled: false,
+            has_arrival: false,
+            live_ticks: 0,
             reported: Streams::default(),
         }
     }
@@ -137,6 +151,12 @@ impl Link {
     #[must_use]
     pub fn urgent_side(&self) -> Option<Side> {
         self.routes[Kind::Urgent as usize].side()
+    }
+
+    /// Returns the signs of life of the peer.
+    #[must_use]
+    pub fn contact(&self) -> Contact {
+        Contact { is_open: self.reported.has_dialled || self.reported.has_accepted, live_ticks: self.live_ticks }
     }
 
     /// Returns whether both streams that this member dials are open.
@@ -185,6 +205,7 @@ impl Link {
 
     /// Records that bytes have arrived on a stream during this tick, and whether any message was marked as spare.
     pub fn arrived(&mut self, id: StreamId, is_spare: bool) {
+        self.has_arrival = true;
         self.routes.iter_mut().filter_map(|routes| routes.stream_mut(id)).for_each(|it| it.arrived(is_spare));
     }
 
@@ -199,6 +220,7 @@ impl Link {
     /// Ends a tick. `leader` is the leader that this member knows. `is_trusted` returns whether an accepted stream with or
     /// without TLS may carry this member's frames.
     pub fn tick(&mut self, leader: Option<NodeId>, is_trusted: impl Fn(bool) -> bool, out: &mut Vec<Output>) {
+        self.live_ticks += u64::from(std::mem::take(&mut self.has_arrival));
         self.pace = self.pace.next(self.ends, leader);
         self.redials.iter_mut().for_each(Redial::tick);
         for kind in Kind::ALL {

@@ -10,8 +10,8 @@ use tracing::{error, warn};
 
 use crate::grpc::DataLoss;
 use crate::grpc::Server;
-use crate::peer::Directory;
 use crate::peer::etcd::survey::{Surveyor, Witness};
+use crate::peer::{Directory, Failure};
 
 /// How long the member may be without a leader before it logs a warning. Normal elections and starts take less time.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
@@ -19,6 +19,9 @@ const GRACE_PERIOD: Duration = Duration::from_secs(3);
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which the other members are asked whether they have their data.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The section of the manual about new addresses and copies.
+const MOVES: &str = "docs/operations/cluster.md#move-members";
 
 /// Returns whether an etcd answers at the URL of another member.
 async fn has_etcd_peer(directory: &Directory) -> bool {
@@ -72,6 +75,7 @@ async fn explain(server: &Server, directory: &Directory, loss: &DataLoss) {
         server.member.etcd_found();
     }
     let unreachable = server.names(&directory.unreachable());
+    let objection = directory.dials().into_values().flatten().find(|failure| failure.kind == Failure::Misplaced);
     match awaited {
         Some(_) if has_etcd => warn!(
             "this member has started a new cluster, but other members of --initial-cluster run etcd. To join \
@@ -89,6 +93,13 @@ async fn explain(server: &Server, directory: &Directory, loss: &DataLoss) {
         ),
         None if server.migration.status().halted.is_some() => {} // It ignores its leader, and has logged why.
         None if let Some(text) = server.lost_quorum() => error!("no leader: {text}"),
+        None if let Some(failure) = objection => error!("no leader: {}. See {MOVES}", failure.reason),
+        None if directory.is_displaced() => warn!(
+            unreachable,
+            "no leader, and this member's peer URLs are not those in the member list. Start a majority of the voters. If \
+             members have new addresses, give each the current URLs of all in --initial-cluster, and its own in \
+             --initial-advertise-peer-urls. Peers before 0.6.0 need `quoratectl member update`. See {MOVES}"
+        ),
         None => warn!(
             unreachable,
             without_data = (!loss.voters.is_empty()).then(|| server.names(&loss.voters)),

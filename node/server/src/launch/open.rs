@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use quorate_core::raft::Raft;
 use quorate_etcd::initial_cluster::InitialCluster;
-use quorate_member::boot::{BootError, Started};
+use quorate_member::boot::{BootError, BootResult, Started};
 use quorate_member::url::Url;
 use quorate_member::wal;
 use quorate_storage::datadir::DataDir;
@@ -93,6 +93,11 @@ async fn open(configured: &MemberConfig, connector: &Connector, is_excluded: boo
         recovered => recovered?,
     };
     data_dir.mark_alone(is_alone(started.replica.raft()));
+    let raft = started.replica.raft();
+    if started.result == BootResult::Opened && raft.identity().cluster != config.cluster {
+        // The IDs in the flags follow from the URLs, so a member at a new URL has an ID there that the cluster never had.
+        others.retain(|(id, _)| raft.status().config.members().any(|(member, _)| member == *id));
+    }
     others.extend(etcd_peers);
     let helpers = helpers.initial_cluster.iter().filter(|other| other.name != config.name);
     let helper_urls = helpers.flat_map(|other| other.peer_urls.clone()).collect();

@@ -36,6 +36,8 @@ fn page(config: &MemberConfig, server: &Server, directory: &Directory) -> Value 
             peer["failure"] = failure.kind.name().into();
             if is_open {
                 (peer["url"], peer["error"]) = (failure.url.to_string().into(), failure.reason.into());
+            } else {
+                peer["error"] = failure.public_reason.into();
             }
         }
         peer
@@ -55,6 +57,7 @@ fn page(config: &MemberConfig, server: &Server, directory: &Directory) -> Value 
         "unused_peer_certificate": is_unused(&config.peer_tls, &[&config.listen_peer_urls, &directory.others()]),
         "ignores_initial_cluster": is_other_cluster && config.initial_cluster.len() > 1 && is_alone,
         "voters_without_data": Vec::from_iter(loss.voters.iter().map(label)),
+        "is_displaced": directory.is_displaced(),
         "is_quorum_lost": loss.is_quorum_lost,
         "waits_after_restore": server.member.with_raft(Raft::waits_after_restore),
         "lacks_vote": !server.migration.follows_etcd() && !server.member.with_raft(Raft::is_settled_voter),

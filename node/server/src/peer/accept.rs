@@ -9,9 +9,11 @@ use axum::response::IntoResponse as _;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_server::{Peer, PeerServer};
+use quorate_core::NodeId;
 use quorate_core::replica::io::Request::ReadIndex;
 use quorate_member::peer::inquiry;
 use quorate_member::peer::link::{Handshake, Kind, Side};
+use quorate_member::peer::seat::ProcessId;
 use quorate_member::service::cluster;
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
@@ -34,6 +36,8 @@ pub fn router(server: &Arc<Server>, directory: &Arc<Directory>) -> Router {
             server.member.receive(from, frames);
         }
     }));
+    let applier = Arc::downgrade(server);
+    directory.follow_applied(Box::new(move || Some(applier.upgrade()?.member.published().applied)));
     let streams = Streams { server: Arc::clone(server), directory: Arc::clone(directory) };
     let service = PeerServer::new(streams)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -115,7 +119,7 @@ impl Streams {
         let (address, has_tls) =
             (connection.map(|it| it.address.to_string()), connection.is_some_and(|it| it.is_secure));
         let refuse = |refusal: Refusal| {
-            warn!(address, reason = refusal.to_string(), "refused a peer's stream");
+            self.directory.log_refusal(address.as_deref(), &refusal);
             Status::from(refusal)
         };
         let pulse = request.extensions().get::<Arc<Pulse>>().cloned();
@@ -137,10 +141,10 @@ impl Streams {
                 "ignored streaming request; ID mismatch"
             );
         }
-        let hello = hello.map_err(Refusal::from);
-        let admitted = hello.and_then(|(from, urls)| Ok((from, self.directory.admit(from, &urls)?)));
-        let (from, received) = admitted.map_err(refuse)?;
-        let hello = self.directory.identity().hello(from, &self.directory.urls());
+        let hello = hello.map_err(Refusal::from).map_err(refuse)?;
+        let received = self.directory.admit(&hello).map_err(refuse)?;
+        let (from, process) = (NodeId(hello.member_id), ProcessId::of(&hello));
+        let hello = self.directory.hello(from, None);
         let (lane, directory) = (Arc::<Lane>::default(), Arc::clone(&self.directory));
         let mut response = Response::new(Outgoing::open(&lane, hello).map(Ok).boxed());
         directory.announce_timeout(response.metadata_mut());
@@ -154,8 +158,8 @@ impl Streams {
             // Any error ends the stream; the peer dials again.
             while let Ok(Some(pb::Message { message: Some(message) })) = incoming.message().await {
                 let pb::message::Message::Frames(pb::Frames { frames }) = message else { break };
-                if directory.deliver(from, frames, &pulse, &received).is_err() {
-                    break; // It dials again, and then learns that it was removed.
+                if directory.deliver((from, process), frames, &pulse, &received).is_err() {
+                    break; // It dials again, and then learns why it is refused.
                 }
             }
             lane.close();

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use axum::http;
@@ -12,6 +12,7 @@ use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::NodeId;
 use quorate_member::peer::link::{ATTEMPTS_MAX, Attempt, DialEnd, Handshake, Kind, Side};
+use quorate_member::peer::seat::ProcessId;
 use quorate_member::url::{Address, Url};
 use quorate_tls::{Connector, HANDSHAKE_TIMEOUT};
 use tokio::sync::Notify;
@@ -23,10 +24,15 @@ use tracing::{info, warn};
 
 use super::directory::DialFailure;
 use super::failure::{DialError, Failure};
+use super::opening::{EarlyEnd, Opening};
 use super::outgoing::Outgoing;
 use super::probe::probe;
 use super::silence::SilenceLimit;
-use super::{CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, announced_timeout, in_time, is_duplex, mark_duplex};
+use super::{
+    CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, OBJECTION_PAUSE_MAX, announced_timeout, in_time, is_duplex,
+    mark_duplex,
+};
+use crate::lasting::Lasting;
 use crate::listener::Pulse;
 
 /// Pings make an idle peer send something.
@@ -50,15 +56,23 @@ impl Dial {
     pub(super) async fn run(self, urls: Vec<Url>) {
         // Reasons that were logged since the last stream.
         let mut logged = BTreeSet::new();
+        let mut objections = Lasting::default();
         let mut attempt = Attempt::default();
         while let Some(url) = urls.get(attempt.url) {
             self.directory.wait_until_dialled(self.to).await;
             let mut opened = None;
-            let Err(end) = self.connect(url, &mut opened).await;
+            let early_end = Arc::<OnceLock<EarlyEnd>>::default();
+            let Err(end) = self.connect(url, &early_end, &mut opened).await;
+            let end = early_end.get().filter(|_| opened.is_none()).map_or(end, EarlyEnd::error);
             let (kind, reason) = (end.kind(), end.to_string());
+            if opened.is_none() && kind != Failure::OutOfFiles {
+                let status = if let DialError::Call(status) = &end { Some(status) } else { None };
+                self.directory.not_opened(self.to, url, status);
+            }
             let outcome = match opened {
                 Some(at) => {
                     logged.clear();
+                    objections = Lasting::default();
                     DialEnd::Closed(at.elapsed())
                 }
                 None if kind.suggests_death() => DialEnd::Refused,
@@ -66,11 +80,17 @@ impl Dial {
             };
             let Some(next) = self.directory.dial_ended(self.to, self.kind, outcome) else { return };
             attempt = next;
-            if self.kind == Kind::Urgent {
-                let failure = DialFailure { url: url.clone(), kind, reason: reason.clone() };
+            // A peer may object until it has dialled this member itself.
+            if kind == Failure::Misplaced {
+                objections.observe(Instant::now(), OBJECTION_PAUSE_MAX);
+            }
+            let is_reported = self.kind == Kind::Urgent && (kind != Failure::Misplaced || objections.has_lasted());
+            if is_reported {
+                let public_reason = end.public_reason();
+                let failure = DialFailure { url: url.clone(), kind, reason: reason.clone(), public_reason };
                 self.directory.note_dial_result(self.to, Some(failure));
             }
-            if self.kind == Kind::Urgent && logged.insert(reason.clone()) {
+            if is_reported && logged.insert(reason.clone()) {
                 warn!(peer = format!("{:x}", self.to.0), url = url.to_string(), reason, "lost the stream to a peer");
                 // Start scripts, such as Bitnami's, search for exactly this value of `error`.
                 if kind == Failure::OtherCluster {
@@ -90,14 +110,20 @@ impl Dial {
     }
 
     /// Opens the stream, waits until it closes, and returns the reason. Sets `opened` when the peer's hello arrives.
-    async fn connect(&self, url: &Url, opened: &mut Option<Instant>) -> Result<Infallible, DialError> {
+    async fn connect(
+        &self,
+        url: &Url,
+        early_end: &Arc<OnceLock<EarlyEnd>>,
+        opened: &mut Option<Instant>,
+    ) -> Result<Infallible, DialError> {
         let Self { directory, to, kind, .. } = self;
         let lane = &Arc::<Lane>::default();
         let (to, identity) = (*to, directory.identity());
         let pulse = Arc::<Pulse>::default();
         let attempt = || {
             let (url, connector, pulse) = (url.clone(), directory.connector().clone(), Arc::clone(&pulse));
-            async move { open_watched_channel(&url, &connector, pulse).await }
+            let early_end = Arc::clone(early_end);
+            async move { open_watched_channel(&url, &connector, pulse, early_end).await }
         };
         let channel = staggered(directory.connector().dial_timeout() / ATTEMPTS_MAX, attempt).await?;
         let counted = Arc::clone(&pulse);
@@ -105,7 +131,7 @@ impl Dial {
         let mut client = PeerClient::new(channel.clone().map_response(watch))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let mut outgoing = Request::new(Outgoing::open(lane, identity.hello(to, &directory.urls())));
+        let mut outgoing = Request::new(Outgoing::open(lane, directory.hello(to, Some(url))));
         directory.announce_timeout(outgoing.metadata_mut());
         let offers_duplex = directory.trust().is_some_and(|trust| trust.receives_from(url));
         if offers_duplex {
@@ -124,10 +150,11 @@ impl Dial {
             election_timeout: announced_timeout(answer.metadata()),
         };
         let mut incoming = answer.into_inner();
-        let (peer, _) = identity.check(in_time(incoming.message()).await?)?;
-        if peer != to {
-            return Err(DialError::OtherMember(peer));
+        let hello = identity.check(in_time(incoming.message()).await?)?;
+        if hello.member_id != to.0 {
+            return Err(DialError::OtherMember(NodeId(hello.member_id)));
         }
+        directory.answered(url, &hello)?;
         *opened = Some(Instant::now());
         let _open = directory.open_stream(to, handshake, lane, &pulse);
         if *kind == Kind::Urgent {
@@ -143,20 +170,26 @@ impl Dial {
             );
         }
         Err(tokio::select! {
-            end = self.receive(incoming, &pulse, handshake.is_duplex) => end,
+            end = self.receive(incoming, ProcessId::of(&hello), &pulse, handshake.is_duplex) => end,
             () = pulse.dead() => DialError::Silent,
             never = probe(channel, |time| directory.note_round_trip(to, time)), if *kind == Kind::Urgent => match never {},
         })
     }
 
     /// Passes the peer's frames to the member until the stream ends, and returns the reason.
-    async fn receive(&self, mut incoming: Streaming<pb::Message>, pulse: &Pulse, is_duplex: bool) -> DialError {
+    async fn receive(
+        &self,
+        mut incoming: Streaming<pb::Message>,
+        process: ProcessId,
+        pulse: &Pulse,
+        is_duplex: bool,
+    ) -> DialError {
         let received = self.directory.received_bytes(self.to);
         loop {
             match incoming.message().await.map(|next| next?.message) {
                 Ok(Some(pb::message::Message::Frames(pb::Frames { frames }))) if is_duplex => {
                     // The stream to a removed member stays open, because that member may need the last entries.
-                    let _ = self.directory.deliver(self.to, frames, pulse, &received);
+                    let _ = self.directory.deliver((self.to, process), frames, pulse, &received);
                 }
                 Ok(_) => return DialError::Closed,
                 Err(status) => return status.into(),
@@ -184,22 +217,24 @@ async fn staggered<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
 }
 
 pub(super) async fn open_channel(url: &Url, connector: &Connector) -> Result<Channel, tonic::transport::Error> {
-    open_watched_channel(url, connector, Arc::default()).await
+    open_watched_channel(url, connector, Arc::default(), Arc::default()).await
 }
 
 async fn open_watched_channel(
     url: &Url,
     connector: &Connector,
     pulse: Arc<Pulse>,
+    early_end: Arc<OnceLock<EarlyEnd>>,
 ) -> Result<Channel, tonic::transport::Error> {
     const WINDOW_BYTES: u32 = 16 << 20;
     let silence = PING_INTERVAL + connector.dial_timeout();
     // After a TLS handshake, the peer may have to check this member's address in DNS before it sends anything.
     let first_silence = if url.is_secure() { silence.max(HANDSHAKE_TIMEOUT) } else { silence };
+    let early_end = url.is_secure().then_some(early_end);
     let (url, connector) = target(url, connector);
     let connector = connector.map_response(move |stream: TokioIo<_>| {
         TokioIo::new(SilenceLimit::new(
-            stream.into_inner(),
+            Box::new(Opening::new(stream.into_inner(), early_end.clone())),
             Arc::clone(&pulse),
             first_silence,
             silence.max(SILENCE_MIN),

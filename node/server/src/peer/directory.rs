@@ -1,6 +1,7 @@
 //! Tracks the other members' URLs and the streams to them as the membership changes.
 
 mod links;
+mod seats;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -8,13 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus::{IntCounter, IntGauge};
-use quorate_core::NodeId;
 use quorate_core::raft::succession::Streams;
 use quorate_core::request::Member;
 use quorate_core::store::Members;
+use quorate_core::{LogIndex, NodeId};
 use quorate_member::driver::Frame;
 use quorate_member::peer::link::{CLOSE_DELAY, Kind, Link, StreamId};
+use quorate_member::peer::place::Progress;
 use quorate_member::peer::roster::Roster;
+use quorate_member::peer::seat::{Objection, ProcessId};
 use quorate_member::url::Url;
 use quorate_tls::Connector;
 use tokio::runtime::Handle;
@@ -28,6 +31,7 @@ use super::dial::Dial;
 use super::failure::Failure;
 use super::round_trips::RoundTrips;
 use super::{ELECTION_TIMEOUT, Identity, REMOVED, Refusal, SPARE, Trust};
+use crate::lasting::Lasting;
 use crate::listener::Pulse;
 use crate::telemetry::metrics::{Metrics, observe};
 
@@ -40,12 +44,17 @@ const STALLED: &str = "one connection has timed out while another works; check t
 /// Passes a peer's frames to the member.
 type Receiver = Box<dyn Fn(NodeId, Vec<Bytes>) + Send + Sync>;
 
+/// Returns the member's applied index, unless it has stopped.
+type Applied = Box<dyn Fn() -> Option<LogIndex> + Send + Sync>;
+
 /// The URL that was dialled, and the reason why the stream failed.
 #[derive(Clone)]
 pub(crate) struct DialFailure {
     pub(crate) url: Url,
     pub(crate) kind: Failure,
     pub(crate) reason: String,
+    /// The reason without names and addresses, if it is known in that form.
+    pub(crate) public_reason: Option<String>,
 }
 
 /// This member's view of its peers.
@@ -67,17 +76,18 @@ pub struct Directory {
     election_timeout: OnceLock<Duration>,
     status: OnceLock<watch::Receiver<quorate_core::raft::Status>>,
     receiver: OnceLock<Receiver>,
+    applied: OnceLock<Applied>,
     /// The latest report of each link, from which consensus concludes that its leader has exited.
     streams: watch::Sender<BTreeMap<NodeId, Streams>>,
     /// The result of the latest attempt to dial each peer.
     dials: Mutex<BTreeMap<NodeId, Option<DialFailure>>>,
+    /// The latest [`Roster::progress`].
+    place: watch::Sender<Option<Progress>>,
 }
 
 struct State {
     peers: BTreeMap<NodeId, Peer>,
     roster: Roster,
-    /// This member's peer URLs from its flags.
-    urls: Vec<String>,
     is_closed: bool,
 }
 
@@ -94,6 +104,10 @@ struct Peer {
     dropped: IntCounter,
     /// The tasks that keep the streams open, and that run the ticks.
     tasks: Vec<AbortHandle>,
+    /// How long the urgent frames have taken a stream that the peer has dialled.
+    detour: Lasting,
+    /// How long this member has refused a process with the peer's ID.
+    objections: Lasting,
 }
 
 /// The handle through which the driver sends frames to peers.
@@ -102,18 +116,14 @@ pub struct Network(Arc<Directory>);
 impl Directory {
     /// Creates an empty directory. Its tasks run on the current tokio runtime and stop with it.
     #[must_use]
-    pub fn new(identity: Identity, urls: Vec<String>, connector: Connector, metrics: &Arc<Metrics>) -> Arc<Self> {
+    pub fn new(roster: Roster, connector: Connector, metrics: &Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
-            identity,
+            identity: roster.identity(),
+            place: watch::Sender::new(roster.progress()),
             connector,
             metrics: Arc::clone(metrics),
             runtime: Handle::current(),
-            state: Mutex::new(State {
-                peers: BTreeMap::new(),
-                roster: Roster::new(identity.member),
-                urls,
-                is_closed: false,
-            }),
+            state: Mutex::new(State { peers: BTreeMap::new(), roster, is_closed: false }),
             is_removed: watch::Sender::new(false),
             opened: broadcast::Sender::new(OPENED_MAX),
             quorate_peers: watch::Sender::new(None),
@@ -122,6 +132,7 @@ impl Directory {
             election_timeout: OnceLock::new(),
             status: OnceLock::new(),
             receiver: OnceLock::new(),
+            applied: OnceLock::new(),
             streams: watch::Sender::default(),
             dials: Mutex::default(),
         })
@@ -157,19 +168,25 @@ impl Directory {
         self.receiver.get_or_init(|| receiver);
     }
 
-    /// Passes `frames` to the member, and counts their bytes in `received`. Fails if their sender was removed.
+    /// Passes `frames` to the member, and counts their bytes in `received`. Fails if their sender was removed, or if another
+    /// process has taken its place.
     pub(super) fn deliver(
         &self,
-        from: NodeId,
+        (from, process): (NodeId, ProcessId),
         mut frames: Vec<Bytes>,
         pulse: &Pulse,
         received: &IntCounter,
     ) -> Result<(), Refusal> {
         frames.extract_if(.., |frame| frame[..] == SPARE[..]).for_each(|_| pulse.note_spare());
         let Some(receiver) = self.receiver.get().filter(|_| !frames.is_empty()) else { return Ok(()) };
-        if self.is_removed(from) {
+        let state = self.state();
+        if state.roster.is_removed(from) {
             return Err(Refusal::Removed);
         }
+        if state.roster.holder(from).is_some_and(|holder| holder != process) {
+            return Err(Refusal::Misplaced { member: from, why: Objection::Taken, by: state.roster.process() });
+        }
+        drop(state);
         received.inc_by(frames.iter().map(Bytes::len).sum::<usize>() as u64);
         receiver(from, frames);
         Ok(())
@@ -200,6 +217,8 @@ impl Directory {
             sent_bytes: self.metrics.peer_sent_bytes.with_label_values(&[&label]),
             dropped: self.metrics.peer_sent_failures.with_label_values(&[&label]),
             tasks: Vec::new(),
+            detour: Lasting::default(),
+            objections: Lasting::default(),
         });
         peer.stop();
         peer.urls = urls.to_vec();
@@ -273,7 +292,16 @@ impl Directory {
 
     /// Records that the urgent stream that this member dials to `id` has opened, or why it has failed.
     pub(super) fn note_dial_result(&self, id: NodeId, failure: Option<DialFailure>) {
-        self.dials.lock().expect("no holder panics").insert(id, failure);
+        let mut dials = self.dials.lock().expect("no holder panics");
+        // The attempts go round the peer's URLs. An old URL at which nothing answers must not hide the error at the new one.
+        if let (Some(Some(earlier)), Some(failure)) = (dials.get(&id), &failure)
+            && earlier.url != failure.url
+            && earlier.kind.is_rejection()
+            && !failure.kind.is_rejection()
+        {
+            return;
+        }
+        dials.insert(id, failure);
     }
 
     /// Returns the members that have been dialled, each with the failure of the latest attempt or of a stalled link.
@@ -283,7 +311,12 @@ impl Directory {
         let is_stalled = |id| self.streams.borrow().get(&id).is_some_and(|streams| streams.is_stalled);
         for (id, failure) in dials.iter_mut().filter(|(id, _)| is_stalled(**id)) {
             let url = self.urls_of(*id).into_iter().next();
-            *failure = url.map(|url| DialFailure { url, kind: Failure::Timeout, reason: STALLED.to_owned() });
+            *failure = url.map(|url| DialFailure {
+                url,
+                kind: Failure::Timeout,
+                reason: STALLED.to_owned(),
+                public_reason: None,
+            });
         }
         dials
     }
@@ -314,11 +347,15 @@ impl Directory {
         self.record(members.iter());
     }
 
-    fn record<'a>(self: &Arc<Self>, members: impl Iterator<Item = &'a Member> + Clone) {
-        self.state().roster.record(members.clone());
-        for member in members {
-            self.known(member.id).set(1);
-            self.dial(member.id);
+    fn record<'a>(self: &Arc<Self>, members: impl Iterator<Item = &'a Member>) {
+        let mut state = self.state();
+        state.roster.record(members);
+        self.report_place(&state.roster);
+        let ids = Vec::from_iter(state.roster.members());
+        drop(state);
+        for id in ids {
+            self.known(id).set(1);
+            self.dial(id);
         }
     }
 
@@ -346,17 +383,6 @@ impl Directory {
                 directory.disconnect(id, &peer);
             }
         });
-    }
-
-    /// Accepts a stream from `from` if [`Roster::admit`] does. Returns the counter for the bytes received from it.
-    pub(super) fn admit(self: &Arc<Self>, from: NodeId, urls: &[String]) -> Result<IntCounter, Refusal> {
-        let is_admitted = self.state().roster.admit(from, urls);
-        if !is_admitted {
-            return Err(Refusal::Removed);
-        }
-        self.note_program(from, true);
-        self.dial(from);
-        Ok(self.received_bytes(from))
     }
 
     /// Returns the counter for the bytes received from `id`.
@@ -399,8 +425,7 @@ impl Directory {
 
     /// Returns this member's peer URLs from the membership and from its flags, which may be newer.
     pub(super) fn urls(&self) -> Vec<String> {
-        let state = self.state();
-        state.roster.own_urls(&state.urls)
+        self.state().roster.own_urls()
     }
 
     /// Returns the gauge that shows whether a stream to `id` is open.

@@ -7,12 +7,12 @@ use quorate_core::NodeId;
 use quorate_member::peer::{CLUSTER_MISMATCH, OTHER_MEMBER};
 use quorate_member::status::Reason;
 use quorate_system::net::{LookupError, is_out_of_files};
-use quorate_tls::HandshakeError;
+use quorate_tls::{HandshakeError, Refusal as CertificateRefusal};
 use tonic::{Code, Status};
 
 use super::dial::chain;
 use super::silence::TIMED_OUT;
-use super::{HelloError, REMOVED, Refusal};
+use super::{HelloError, REMOVED, Refusal, objector};
 
 /// Why a stream that this member has dialled did not open, or has ended.
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +31,11 @@ pub(super) enum DialError {
     Silent,
     #[error("the peer closed the stream")]
     Closed,
+    /// The peer has ended the connection with an alert after this side had finished the handshake, as in TLS 1.3.
+    #[error(transparent)]
+    Alert(HandshakeError),
+    #[error("the peer closed the connection right after the TLS handshake")]
+    Dismissed,
 }
 
 /// The kind of a [`DialError`].
@@ -42,6 +47,10 @@ pub(crate) enum Failure {
     Unresolved,
     Timeout,
     Tls,
+    /// See [`DialError::Dismissed`]. A member does that if the certificate does not cover the source address.
+    Dismissed,
+    /// One of the two processes does not count as its member for the other.
+    Misplaced,
     /// The peer reports that this member was removed.
     Removed,
     /// This process has no file descriptor left.
@@ -53,6 +62,10 @@ impl DialError {
     pub(super) fn kind(&self) -> Failure {
         match self {
             Self::Connect(error) => of_causes(error),
+            Self::Alert(_) => Failure::Tls,
+            Self::Dismissed => Failure::Dismissed,
+            Self::Refusal(Refusal::Misplaced { .. }) => Failure::Misplaced,
+            Self::Call(status) if objector(status).is_some() => Failure::Misplaced,
             Self::Call(status) if status.code() == Code::FailedPrecondition => of_refusal(status.message()),
             Self::Call(status) if status.code() == Code::DeadlineExceeded => Failure::Timeout,
             Self::Call(status) if status.source().is_none() && Reason::of(status.message()) == Reason::RelayTimeout => {
@@ -67,6 +80,24 @@ impl DialError {
             }
         }
     }
+
+    /// Returns the reason without any name or address, if it has such a form.
+    pub(super) fn public_reason(&self) -> Option<String> {
+        let handshake = match self {
+            Self::Alert(alert) => alert.clone(),
+            Self::Connect(error) => handshake_error(error)?,
+            _ => return matches!(self.kind(), Failure::Dismissed | Failure::Misplaced).then(|| self.to_string()),
+        };
+        let problem = match &handshake {
+            HandshakeError::Refused(CertificateRefusal::UnknownAuthority { .. }) => "is signed by an unknown authority",
+            HandshakeError::Refused(CertificateRefusal::OtherName { .. }) => "does not cover the host in its peer URL",
+            HandshakeError::Refused(CertificateRefusal::Expired(_)) => "has expired",
+            HandshakeError::Refused(CertificateRefusal::NotYetValid(_)) => "is not valid yet",
+            HandshakeError::Refused(_) => "is refused; the member's log has the reason",
+            _ => return Some(handshake.to_string()),
+        };
+        Some(format!("the peer's certificate {problem}"))
+    }
 }
 
 impl Failure {
@@ -79,6 +110,8 @@ impl Failure {
             Self::Unresolved => "unresolved",
             Self::Timeout => "timeout",
             Self::Tls => "tls",
+            Self::Dismissed => "dismissed",
+            Self::Misplaced => "misplaced",
             Self::Removed | Self::OutOfFiles | Self::Other => "other",
         }
     }
@@ -86,7 +119,12 @@ impl Failure {
     /// Returns whether a dead process would explain the failure. A proxy in front of such a process causes various errors, so
     /// only those with another known cause are ruled out.
     pub(super) fn suggests_death(self) -> bool {
-        matches!(self, Self::Refused | Self::Other)
+        matches!(self, Self::Refused | Self::Dismissed | Self::Other)
+    }
+
+    /// Returns whether one of the two members has turned the other down.
+    pub(super) fn is_rejection(self) -> bool {
+        matches!(self, Self::Tls | Self::Dismissed | Self::Misplaced)
     }
 }
 
@@ -111,6 +149,11 @@ fn of_causes(error: &(dyn Error + 'static)) -> Failure {
     }
 }
 
+/// Finds the failed TLS handshake that has caused an error of tonic.
+fn handshake_error(error: &(dyn Error + 'static)) -> Option<HandshakeError> {
+    error.downcast_ref().map_or_else(|| handshake_error(error.source()?), HandshakeError::of)
+}
+
 fn of_io(error: &io::Error) -> Failure {
     match error.kind() {
         _ if error.get_ref().is_some_and(|inner| inner.is::<LookupError>()) => Failure::Unresolved,
@@ -126,6 +169,7 @@ fn of_io(error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use quorate_member::peer::seat::{Objection, ProcessId};
     use quorate_tls::{Connector, Files, Options, Trust};
     use rustix::io::Errno;
     use tokio::io::AsyncWriteExt as _;
@@ -176,6 +220,7 @@ mod tests {
             (HelloError::Cluster { theirs: 1, ours: 2 }.into(), Failure::OtherCluster),
             (HelloError::Member { wanted: 1, ours: 2 }.into(), Failure::OtherMember),
             (HelloError::Missing.into(), Failure::Other),
+            (Refusal::Misplaced { member: NodeId(1), why: Objection::Copy, by: ProcessId(None) }, Failure::Misplaced),
         ] {
             assert_eq!(DialError::from(Status::from(refusal)).kind(), expected);
         }

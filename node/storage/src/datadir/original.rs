@@ -19,13 +19,15 @@ impl DataDir {
         self.is_original() == Some(false)
     }
 
-    /// Records this directory as the original. A failure is only logged, because a member must be able to start on a full
+    /// Records this directory as the original, after marking a copy for its peers. A failure is only logged, because a member must be able to start on a full
     /// disk.
     pub(super) fn mark_original(&self) {
         if self.is_original() == Some(true) {
             return;
         }
-        let written = self.inode().and_then(|inode| write_atomically(&self.member, ORIGINAL, &inode));
+        let marked = self.place_files().write(&self.place_marks());
+        let written =
+            marked.and_then(|()| self.inode()).and_then(|inode| write_atomically(&self.member, ORIGINAL, &inode));
         if let Err(error) = written.and_then(|()| sync_dir(&self.member)) {
             warn!(error = error.to_string(), "cannot record the identity of the data directory");
         }

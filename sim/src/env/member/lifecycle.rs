@@ -58,14 +58,14 @@ impl Process {
 
     /// Returns the identity that it presents to its peers.
     pub(crate) fn identity(&self) -> Identity {
-        let own = self.replica().raft().identity();
-        Identity { cluster: own.cluster, member: own.member, incarnation: own.incarnation }
+        super::peers::identity(self.replica().raft())
     }
 
     /// Accepts a stream that `peer` has opened to this member.
     pub(crate) fn accept_stream(&mut self, peer: &Self) {
         let hello = peer.identity().hello(self.identity().member, &peer.own_record().peer_urls);
-        let (from, _) = self.identity().check(Some(hello)).expect("a member accepts the streams of its own cluster");
+        self.identity().check_hello(&hello).expect("a member accepts the streams of its own cluster");
+        let from = NodeId(hello.member_id);
         self.events.push(Event::Input(replica::io::Input::PeerConnected { from }));
     }
 

@@ -1,11 +1,14 @@
 //! A process's knowledge of its peers. The decisions are those of `quorate_member::peer`.
 
 use quorate_api::quorate::peer::v1 as pb;
-use quorate_core::NodeId;
 use quorate_core::raft::Raft;
 use quorate_core::store::Members;
-use quorate_member::peer::inquiry;
-use quorate_member::peer::roster::Roster;
+use quorate_core::{LogIndex, NodeId};
+use quorate_member::peer::link::Contact;
+use quorate_member::peer::place::Marks;
+use quorate_member::peer::roster::{Circumstances, Roster};
+use quorate_member::peer::seat::Objection;
+use quorate_member::peer::{Identity, inquiry};
 
 use super::Process;
 
@@ -16,19 +19,37 @@ pub(super) struct Peers {
     configured: Vec<NodeId>,
     /// The members that the transport has not been told about.
     new: Vec<NodeId>,
+    /// Whether a membership or a hello may have changed the roster's progress.
+    has_progress: bool,
     /// The incarnation about which the process asks if its state is lost.
     incarnation: pb::MemberIncarnation,
 }
 
+/// Returns the identity that the owner of `raft` presents to its peers.
+pub(super) fn identity(raft: &Raft) -> Identity {
+    let own = raft.identity();
+    Identity { cluster: own.cluster, member: own.member, incarnation: own.incarnation }
+}
+
 impl Peers {
     /// Returns the peers of a process that starts with `raft`, and whose applied state lists `members`.
-    pub(super) fn new(raft: &Raft, members: &Members, configured: Vec<NodeId>, removed: &[NodeId]) -> Self {
-        let mut roster = Roster::new(raft.identity().member);
+    pub(super) fn new(
+        raft: &Raft,
+        mut roster: Roster,
+        members: &Members,
+        configured: Vec<NodeId>,
+        removed: &[NodeId],
+    ) -> Self {
         for id in removed {
             roster.remove(*id);
         }
-        let mut peers =
-            Self { roster, new: configured.clone(), configured, incarnation: inquiry::own_incarnation(raft) };
+        let mut peers = Self {
+            roster,
+            new: configured.clone(),
+            has_progress: false,
+            configured,
+            incarnation: inquiry::own_incarnation(raft),
+        };
         peers.record(members);
         peers
     }
@@ -36,7 +57,8 @@ impl Peers {
     /// Replaces the membership.
     pub(super) fn record(&mut self, members: &Members) {
         self.roster.record(members.iter());
-        self.new.extend(members.iter().map(|member| member.id));
+        self.new.extend(self.roster.members());
+        self.has_progress = true;
     }
 }
 
@@ -85,14 +107,39 @@ impl Process {
         new
     }
 
-    /// Returns the peer URLs that it announces in a hello.
-    pub(crate) fn announced_urls(&self) -> Vec<String> {
-        self.peers.roster.own_urls(&self.own_record().peer_urls)
+    pub(crate) fn roster(&mut self) -> &mut Roster {
+        self.peers.has_progress = true;
+        &mut self.peers.roster
     }
 
-    /// Receives the hello of `from`, which announces `urls`. Returns whether it accepts the stream.
-    pub(crate) fn admit(&mut self, from: NodeId, urls: &[String]) -> bool {
-        self.peers.new.push(from);
-        self.peers.roster.admit(from, urls)
+    /// Returns the commit index as far as a server's transport can see it.
+    pub(crate) fn known_commit(&self) -> LogIndex {
+        self.status.raft.commit.max(self.published.applied)
+    }
+
+    /// Returns its hello for `to`. `dialled` is the URL if this process has dialled.
+    pub(crate) fn hello(&self, to: NodeId, dialled: Option<&str>) -> pb::Hello {
+        self.peers.roster.hello(to, dialled, self.known_commit())
+    }
+
+    /// Receives the hello of a process that has dialled it. `contact` describes its link with that member.
+    pub(crate) fn admit(&mut self, hello: &pb::Hello, contact: Contact) -> Result<(), Objection> {
+        let commit = self.known_commit();
+        self.roster().admit(hello, Circumstances { commit, contact })?;
+        self.peers.new.push(NodeId(hello.member_id));
+        Ok(())
+    }
+
+    /// Receives the hello of the process that it has dialled at `url`.
+    pub(crate) fn answered(&mut self, url: &str, hello: &pb::Hello, contact: Contact) -> Result<(), Objection> {
+        let commit = self.known_commit();
+        self.roster().answered(url, hello, Circumstances { commit, contact })
+    }
+
+    /// Tells the replica where the member moves, and returns the marks to store.
+    pub(crate) fn follow_place(&mut self) -> Option<Marks> {
+        let progress = std::mem::take(&mut self.peers.has_progress).then(|| self.peers.roster.progress())??;
+        self.driver.move_to(progress.destination);
+        Some(progress.marks)
     }
 }

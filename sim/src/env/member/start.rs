@@ -15,6 +15,8 @@ use quorate_member::boot::{self, BootError, BootOptions, StartEvent, StartOption
 use quorate_member::driver::{self, Driver};
 use quorate_member::lifecycle::admission_timeout;
 use quorate_member::log_writer::LogWriter;
+use quorate_member::peer::place;
+use quorate_member::peer::roster::Roster;
 use quorate_member::service::watch::Encoder;
 use quorate_member::service::{MemberStatus, Settings, WallClock};
 use quorate_member::sizing::Sizes;
@@ -22,7 +24,7 @@ use quorate_member::wal;
 use quorate_member::wire::{Limits, Responder};
 
 use super::calls::CompactionWaiters;
-use super::peers::Peers;
+use super::peers::{Peers, identity};
 use super::sizes::{Memory, Sizer};
 use super::space::SpaceTasks;
 use super::{BrokenRule, Process, following, lifecycle, v2};
@@ -116,7 +118,7 @@ impl Storage for SimStorage<'_> {
 
 /// Whether a member starts with `--force-new-cluster`, `--archive` and `--await-restore`, the memory that it finds, its
 /// priority, and the facts for a bump.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Flags {
     pub(crate) forces_new_cluster: bool,
     pub(crate) is_archived: bool,
@@ -124,6 +126,8 @@ pub(crate) struct Flags {
     pub(crate) memory: Memory,
     pub(crate) leader_priority: u64,
     pub(crate) bump: boot::BumpOptions,
+    /// The peer URLs in its flags, and the marks on its disk. Only a process with a transport needs them.
+    pub(crate) place: Option<(place::Flags, place::Marks)>,
 }
 
 impl Process {
@@ -144,7 +148,7 @@ impl Process {
     /// `observe` receives the replica and its leases before the first step.
     pub(crate) fn start_with(
         start: &Start<'_>,
-        Flags { forces_new_cluster, is_archived, awaits_restore, memory, leader_priority, mut bump }: Flags,
+        Flags { forces_new_cluster, is_archived, awaits_restore, memory, leader_priority, mut bump, place }: Flags,
         (disk, backends): (&SimDisk, &SimBackends),
         rng: &mut Rng,
         following: Option<&following::Options>,
@@ -195,7 +199,7 @@ impl Process {
                 load_error = Some(reason);
             }
         };
-        let Started { wal, mut applier, mut replica, result, removed_peers } =
+        let Started { wal, mut applier, mut replica, result, removed_peers, logged_members } =
             boot::start(&mut storage, options, observe_start)?;
         let following = following.map(|it| it.start(&mut replica, &applier.published().view, now));
         let responder = Responder { cluster: CLUSTER, member };
@@ -210,7 +214,11 @@ impl Process {
             wall_clock: WallClock::default(),
         };
         applier.resize(&sizes);
-        let peers = Peers::new(replica.raft(), &applier.members(), start.voters.clone(), &removed_peers);
+        let roster = match place.filter(|_| following.is_none()) {
+            Some((flags, marks)) => Roster::placed(identity(replica.raft()), boot_id.0, flags, marks, &logged_members),
+            None => Roster::new(identity(replica.raft()), vec![peer_url(start.machine, 2380)]),
+        };
+        let peers = Peers::new(replica.raft(), roster, &applier.members(), start.voters.clone(), &removed_peers);
         let status = MemberStatus {
             raft: replica.status().clone(),
             applied: applier.applied(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_core::NodeId;
@@ -12,6 +12,7 @@ use quorate_member::peer::link::{Attempt, DialEnd, Handshake, Kind, Output, Side
 use tracing::{info, warn};
 
 use super::{Directory, Peer, STALLED};
+use crate::lasting::Lasting;
 use crate::listener::Pulse;
 use crate::peer::{Lane, SPARE};
 
@@ -21,6 +22,12 @@ pub(super) struct Pipe {
     pulse: Arc<Pulse>,
     /// The pulse's count at the latest tick.
     reads: u64,
+}
+
+impl Pipe {
+    pub(super) fn close(&self) {
+        self.pulse.declare_dead();
+    }
 }
 
 /// Keeps a stream in its link until it is dropped. Drop it after the stream's last frame has been delivered.
@@ -106,18 +113,22 @@ impl Directory {
             Some(_) => self.note_connected(id),
             None => self.note_disconnected(id),
         }
+        // Each start and each exit of the peer causes a brief detour.
+        let had_detour = peer.detour.has_lasted();
+        let has_new_detour = side == Some(Side::Accepted) && peer.detour.observe(Instant::now(), Duration::MAX);
+        if side != Some(Side::Accepted) {
+            peer.detour = Lasting::default();
+        }
         // A log that blocks must not hold up the frames.
         drop(state);
         let peer = || format!("{:x}", id.0);
         if is_stalled && !was_stalled {
             warn!(peer = peer(), reason = STALLED, "ignoring a peer");
         }
-        match (earlier_side, side) {
-            (None | Some(Side::Dialled), Some(Side::Accepted)) => {
-                warn!(peer = peer(), "cannot reach a peer at its URLs; using the peer's own connection");
-            }
-            (Some(Side::Accepted), Some(Side::Dialled)) => info!(peer = peer(), "reached a peer at its URLs again"),
-            _ => {}
+        if has_new_detour {
+            warn!(peer = peer(), "cannot reach a peer at its URLs; using the peer's own connection");
+        } else if had_detour && side == Some(Side::Dialled) {
+            info!(peer = peer(), "reached a peer at its URLs again");
         }
         Some(result)
     }
@@ -125,7 +136,7 @@ impl Directory {
     fn perform(&self, id: NodeId, peer: &Peer, output: Output) {
         match output {
             Output::KeepAlive { stream, is_spare } => peer.pipes[&stream].lane.keep_alive(is_spare),
-            Output::Close(stream) => peer.pipes[&stream].pulse.declare_dead(),
+            Output::Close(stream) => peer.pipes[&stream].close(),
             Output::DialNow(kind) => peer.dial_now[kind as usize].notify_one(),
             Output::Resend => _ = self.opened.send(id), // There may be no subscriber.
             Output::Report(streams) => self.publish(id, streams),

@@ -8,9 +8,15 @@ use super::*;
 use crate::runtime::Peers as _;
 use crate::telemetry::metrics::Detail;
 
+const OWN: Identity = Identity { cluster: ClusterId(1), member: NodeId(2), incarnation: Incarnation(3) };
+
 fn directory() -> Arc<Directory> {
-    let identity = Identity { cluster: ClusterId(1), member: NodeId(2), incarnation: Incarnation(3) };
-    Directory::new(identity, vec![], Connector::plain(), &Arc::new(Metrics::new(NodeId(2), &[], Detail::Basic)))
+    let roster = Roster::new(OWN, vec!["http://127.0.0.1:2".into()]);
+    Directory::new(roster, Connector::plain(), &Arc::new(Metrics::new(NodeId(2), &[], Detail::Basic)))
+}
+
+fn hello(from: u64, urls: &[String]) -> quorate_api::quorate::peer::v1::Hello {
+    Identity { member: NodeId(from), ..OWN }.hello(OWN.member, urls)
 }
 
 #[tokio::test]
@@ -47,9 +53,7 @@ async fn frames_are_dropped_without_a_stream_and_above_the_bound() {
 
 #[tokio::test]
 async fn a_peer_is_dialled_where_the_cluster_agreed_and_then_where_it_says_itself() {
-    let identity = Identity { cluster: ClusterId(1), member: NodeId(2), incarnation: Incarnation(3) };
-    let metrics = Arc::new(Metrics::new(NodeId(2), &[], Detail::Basic));
-    let directory = Directory::new(identity, vec!["http://127.0.0.1:2".into()], Connector::plain(), &metrics);
+    let directory = directory();
     let member = |id, url: &str| Member {
         id: NodeId(id),
         name: String::new(),
@@ -60,21 +64,21 @@ async fn a_peer_is_dialled_where_the_cluster_agreed_and_then_where_it_says_itsel
     let dialled = |id| directory.state().peers[&NodeId(id)].urls.iter().map(Url::to_string).collect::<Vec<_>>();
     let (old, new, third) = ("http://127.0.0.1:1", "http://127.0.0.1:2", "http://127.0.0.1:3");
     directory.connect(NodeId(7), &[old.parse().unwrap()]);
-    directory.admit(NodeId(7), &[]).unwrap();
-    directory.admit(NodeId(7), &["nonsense".to_owned()]).unwrap();
+    directory.admit(&hello(7, &[])).unwrap();
+    directory.admit(&hello(7, &["nonsense".to_owned()])).unwrap();
     assert_eq!(dialled(7), [old]);
-    directory.admit(NodeId(7), &[new.to_owned()]).unwrap();
+    directory.admit(&hello(7, &[new.to_owned()])).unwrap();
     assert_eq!(dialled(7), [new], "it has moved since the command line was written");
     directory.record([member(7, third), member(2, new)].iter());
     assert_eq!(dialled(7), [third, new], "the cluster has agreed on another one, before or since");
-    directory.admit(NodeId(7), &[old.to_owned(), third.to_owned()]).unwrap();
+    directory.admit(&hello(7, &[old.to_owned(), third.to_owned()])).unwrap();
     assert_eq!(dialled(7), [third, old], "this member may not have heard the last of it");
     directory.record([member(7, third), member(2, new)].iter());
     assert_eq!(dialled(7), [third, old], "that is nothing new");
     directory.record([member(7, old), member(2, third)].iter());
     assert_eq!(dialled(7), [old, third]);
     assert_eq!(directory.urls(), [third, new], "of itself, too");
-    directory.admit(NodeId(8), &[new.to_owned()]).unwrap();
+    directory.admit(&hello(8, &[new.to_owned()])).unwrap();
     directory.record([member(8, old)].iter());
     assert_eq!(dialled(8), [old, new], "it called before older records were read");
 }
@@ -87,7 +91,7 @@ async fn a_member_that_follows_etcd_dials_a_peer_only_once_it_runs_quorate() {
     directory.note_program(NodeId(5), false);
     directory.note_program(NodeId(6), true);
     assert_eq!([5, 6, 7].map(is_dialled), [false, true, false]);
-    directory.admit(NodeId(5), &[]).unwrap();
+    directory.admit(&hello(5, &[])).unwrap();
     assert_eq!([5, 6, 7].map(is_dialled), [true, true, false], "only Quorate sends a hello");
     directory.dial_all();
     assert!(is_dialled(7));
@@ -96,8 +100,8 @@ async fn a_member_that_follows_etcd_dials_a_peer_only_once_it_runs_quorate() {
 #[tokio::test]
 async fn an_unknown_member_of_the_cluster_is_heard_and_can_be_answered() {
     let directory = directory();
-    assert!(directory.admit(NodeId(7), &["http://127.0.0.1:1".to_owned()]).is_ok());
+    assert!(directory.admit(&hello(7, &["http://127.0.0.1:1".to_owned()])).is_ok());
     assert!(directory.state().peers.contains_key(&NodeId(7)));
     directory.remove(NodeId(7));
-    assert_eq!(directory.admit(NodeId(7), &[]).unwrap_err().to_string(), REMOVED);
+    assert_eq!(directory.admit(&hello(7, &[])).unwrap_err().to_string(), REMOVED);
 }
