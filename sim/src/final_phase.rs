@@ -10,6 +10,7 @@ use self::drills::{Drills, drill_interval};
 use self::idle_reads::{IdleReads, may_be_quiet};
 use self::idle_restarts::IdleRestarts;
 use self::leader_rotation::{LeaderRotation, has_leases};
+use self::moves::Moves;
 use self::old_images::OldImages;
 use self::outage::Outage;
 use self::preparation::ProbePreparation;
@@ -38,6 +39,7 @@ mod drills;
 mod idle_reads;
 mod idle_restarts;
 mod leader_rotation;
+mod moves;
 mod no_fsync;
 mod old_images;
 mod outage;
@@ -91,7 +93,7 @@ enum Phase {
     Drills,
     /// The members clear their temporary state, before the power cut would erase it.
     Resting,
-    /// No client writes. Members restart, and must answer a read promptly. See `idle_restarts.rs`.
+    /// No client writes. Members restart, and must answer a read promptly. See `idle_restarts.rs` and `moves.rs`.
     Idle,
     /// Watchers catch up until this time, and longer if they have received more than `changes_seen` changes by then. It
     /// ends later if there are leases: once they have expired, or at `leases_until`.
@@ -132,6 +134,7 @@ pub(crate) struct FinalPhase {
     pub(crate) idle_reads: IdleReads,
     idle_restarts: IdleRestarts,
     leader_rotation: LeaderRotation,
+    moves: Moves,
     pub(crate) old_images: OldImages,
     pub(crate) outage: Outage,
     preparation: ProbePreparation,
@@ -152,6 +155,7 @@ impl FinalPhase {
             idle_reads: IdleReads::new(),
             idle_restarts: IdleRestarts::new(setup.stream(Stream::IdleRestart, 0)),
             leader_rotation: LeaderRotation::default(),
+            moves: Moves::new(setup),
             old_images: OldImages::default(),
             outage: Outage::new(setup),
             preparation: ProbePreparation::default(),
@@ -163,6 +167,7 @@ impl FinalPhase {
     /// Replaces the random streams with those of future number `sample`.
     pub(crate) fn reseed(&mut self, sample: u64) {
         self.idle_restarts.reseed(sample);
+        self.moves.reseed(sample);
         self.outage.reseed(sample);
     }
 
@@ -340,9 +345,10 @@ impl FinalPhase {
                 }
             }
             Phase::Idle => {
-                if self.old_images.step(env, oracles, &mut self.probe, now)?
-                    && self.idle_restarts.step(env, oracles, &mut self.probe, &mut self.idle_reads, now)?
-                {
+                let may_move = self.moves.has_begun()
+                    || (self.old_images.step(env, oracles, &mut self.probe, now)?
+                        && self.idle_restarts.step(env, oracles, &mut self.probe, &mut self.idle_reads, now)?);
+                if may_move && self.moves.step(env, oracles, &mut self.probe, now)? {
                     self.begin_catching_up(env, oracles, actors, now);
                 }
             }
@@ -510,6 +516,7 @@ impl FinalPhase {
             }
             match &mut self.phase {
                 Phase::Probing { step, .. } | Phase::MajorityHealed { step } => *step += 1,
+                Phase::Idle if self.moves.has_begun() => {}
                 Phase::Idle => self.idle_restarts.read_answered(&mut self.idle_reads),
                 Phase::Quiet => self.idle_reads.read_answered(),
                 _ => {}

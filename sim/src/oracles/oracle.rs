@@ -81,6 +81,8 @@ oracles! {
     Reads = "reads" in ["oracles/audit.rs", "oracles/reads.rs"],
     /// Records and configurations follow from the log; removed members have no influence.
     Membership = "membership" in ["actors/admins.rs", "migration/oracles/switch.rs", "oracles/membership.rs"],
+    /// No member takes a copy of another member for the original.
+    Address = "address" in ["final_phase/moves.rs"],
     /// The feature level only rises, and only to a level that all members support. Above the baseline, it rises only in a
     /// new cluster or on request.
     Level = "level" in ["host/start.rs", "oracles/level.rs"],

@@ -79,6 +79,7 @@ pub(crate) enum Stream {
     OldImage = 330,
     Proxy = 377,
     Space = 470,
+    Address = 520,
 }
 
 /// The stream of `seed` for a purpose and the number of a member, link or client.
