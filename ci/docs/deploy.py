@@ -1,5 +1,6 @@
 """Runs the deployment guide as examples.py runs other pages, and checks the cluster that it leaves. See deploy.sh.
 
+The guide removes and replaces members. Its shell then follows the recipes for certificates and for a new address.
 The test provides only what the page lists as its requirements: the machines, SSH, Prometheus and the package.
 """
 
@@ -11,7 +12,7 @@ import sys
 from pathlib import Path
 
 from containers import create_host, create_switch, run
-from examples import DEPLOYMENT, REPOSITORY, ExampleError, check, parse, script
+from examples import DEPLOYMENT, REPOSITORY, ExampleError, Step, check, parse, script
 from machines import Machine
 from manual import shell
 from polling import wait
@@ -22,7 +23,9 @@ MEMBERS = {f"m{number}": f"10.0.0.{number}" for number in range(1, 8)}
 # The page removes these members.
 REMOVED = ("m4", "m5")
 PROGRAMS = {"quorate": "QUORATE_BIN", "quoratectl": "QUORATECTL_BIN", "quorate-sim": "SIM_BIN"}
-PAGE_TIMEOUT = 600
+PAGE_TIMEOUT = 800
+# The recipe for new addresses moves m3 here.
+NEW_ADDRESS = "10.0.0.8"
 
 
 def on(machine: Machine, commands: str) -> str:
@@ -50,9 +53,32 @@ def provide_requirements(admin: Machine, members: list[Machine]) -> None:
     on(admin, f"mv {SHARED}/*.deb .; systemctl enable --now prometheus")
 
 
+def section(page: str, heading: str) -> list[Step]:
+    """Returns the steps from `heading` to the next `##`, without the markers that adapt them to examples.py."""
+    before, found, rest = DEPLOYMENT.with_name(page).read_text().partition(f"\n{heading}\n")
+    assert found, f"{page} has no heading {heading!r}"
+    text = re.sub(r"<!-- test: (run|skip,) .*? -->", "", rest.partition("\n## ")[0])
+    return parse("\n" * (before + found).count("\n") + text)
+
+
+def recipes() -> list[Step]:
+    """Returns the steps that replace the CAs and move m3, with the events and the waits between them."""
+    old, new = MEMBERS["m3"], NEW_ADDRESS
+    readdress = f"ip address delete {old}/16 dev eth0; ip address add {new}/16 dev eth0"
+    is_listed = f"quoratectl member list | grep 'm3, https://{new}:2380, https://{new}:2379'"
+    return [
+        *section("security.md", "## Renew certificates"),
+        Step(0, f"ssh root@{old} systemd-run --on-active=1 --timer-property=AccuracySec=1ms sh -c \"'{readdress}'\""),
+        Step(0, f"until ssh-keyscan {new} >>.ssh/known_hosts; do sleep 1; done"),
+        *section("cluster.md", "## Move members"),
+        Step(0, f"ssh root@{new} systemctl start quorate; until {is_listed}; do sleep 1; done; ./refresh"),
+        Step(0, "quoratectl cert renew pki && distribute && quoratectl endpoint health --cluster"),
+    ]
+
+
 def follow_page(admin: Machine) -> str:
-    """Runs the page in one shell, and returns a summary."""
-    steps = parse(DEPLOYMENT.read_text())
+    """Runs the page and the recipes in one shell, and returns a summary."""
+    steps = parse(DEPLOYMENT.read_text()) + recipes()
     (results := SHARED / "results").mkdir()
     (results / "page.sh").write_text(script(steps, results))
     command = [*admin.entrance(), "env", f"--chdir={HOME}", "timeout", str(PAGE_TIMEOUT), "bash", f"{results}/page.sh"]
@@ -85,7 +111,7 @@ def check_settings(admin: Machine, members: list[Machine]) -> None:
 
 def check_member_lists(admin: Machine, members: list[Machine]) -> None:
     """Checks that the context and Prometheus know the members, and that a founder's outdated list is harmless."""
-    current = {f"{MEMBERS[member.name]}:2379" for member in members}
+    current = {f"{(MEMBERS | {'m3': NEW_ADDRESS})[member.name]}:2379" for member in members}
     endpoints = json.loads(on(admin, "quoratectl context show -w json"))["settings"]["endpoints"]
     assert {endpoint.removeprefix("https://") for endpoint in endpoints} == current, endpoints
     query = """promtool query instant http://localhost:9090 'up{job="quorate"}'"""
