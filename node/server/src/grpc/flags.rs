@@ -13,6 +13,7 @@ use quorate_member::status::Status;
 use tonic::{Request, Response};
 
 use super::{Caller, Server, add_service};
+use crate::config::overridden_flags;
 
 /// The size limit of a request, which has no fields.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -38,14 +39,11 @@ impl Server {
         let allowed = self.authorize(caller, Access::State(Need::Root)).await;
         self.record_check(Rpc::ListFlags, caller, None, allowed.as_ref().err());
         allowed?;
-        let read =
-            |server: &Self, _: &Caller| server.flags.read(server.settings.responder.cluster, &server.overrides());
+        let read = |server: &Self, _: &Caller| {
+            let overridden = overridden_flags(server.member.published().view.overrides());
+            server.flags.read(server.settings.responder.cluster, &overridden)
+        };
         let flags = self.offload(caller, Cost::Short, read).await?;
         Ok(ListFlagsResponse { flags })
-    }
-
-    /// Returns the name and the value of each flag that `quoratectl config set` overrides.
-    fn overrides(&self) -> Vec<(&'static str, String)> {
-        Vec::new()
     }
 }
