@@ -44,7 +44,8 @@ impl Opening {
     /// Passes on the result of a write. After a failure, it first reads the alert that may be waiting.
     fn after_write<T>(&mut self, context: &mut Context<'_>, result: io::Result<T>) -> Poll<io::Result<T>> {
         if result.is_err() && self.end.is_some() {
-            let _ = Pin::new(&mut *self).poll_read(context, &mut ReadBuf::new(&mut [0]));
+            // The runtime may not have noticed yet that the socket is readable. The caller then repeats its write.
+            let _ = ready!(Pin::new(&mut *self).poll_read(context, &mut ReadBuf::new(&mut [0])));
             if let Some(end) = self.end.take() {
                 end.get_or_init(|| EarlyEnd::Closed);
             }
