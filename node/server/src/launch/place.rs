@@ -61,7 +61,7 @@ pub(super) async fn follow(server: Arc<Server>, directory: Arc<Directory>, files
         let Some(progress) = changes.borrow_and_update().clone() else { return };
         if let Some(other) = progress.blocked_by {
             warn!(
-                member = server.names(&[other]),
+                member_id = format!("{:x}", other.0),
                 "another member is listed with this member's new peer URL. Unless that member is moving too, run \
                  `quoratectl member update` or `quoratectl member remove` for it"
             );
