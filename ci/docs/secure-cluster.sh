@@ -32,7 +32,7 @@ sleep 5
 quoratectl member add m4 --peer-urls https://127.0.0.4:2380 --command-timeout 30s
 quoratectl cert create pki m4=127.0.0.4
 start_member m4=127.0.0.4 --initial-cluster-state existing
-quoratectl get app/color --endpoints https://127.0.0.4:2379 --dial-timeout 30s --command-timeout 30s
+quoratectl get app/color --context prod --endpoints https://127.0.0.4:2379 --dial-timeout 30s --command-timeout 30s
 quoratectl member remove m3 --command-timeout 30s
 quoratectl context update prod
 members="m1=127.0.0.1 m2=127.0.0.2 m4=127.0.0.4"
