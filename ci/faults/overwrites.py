@@ -27,7 +27,7 @@ from polling import wait
 
 QUOTA_BYTES = 8 << 20
 QUOTA_FLAG = f"--quota-backend-bytes={QUOTA_BYTES}"
-VALUE_BYTES = 16_000
+VALUE_BYTES = 50_000
 KEYS = 10
 MINUTE = 60
 
