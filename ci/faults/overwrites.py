@@ -47,6 +47,10 @@ def status(member: Member) -> dict:
     return member.call("maintenance/status", {})
 
 
+def kv_hash(member: Member, revision: int) -> int:
+    return member.call("maintenance/hashkv", {"revision": revision})["hash"]
+
+
 def disturb(cluster: LocalCluster) -> None:
     """Restarts the last member, which has no clients, and makes another member the leader."""
     cluster.members[-1].kill()
@@ -82,7 +86,8 @@ def run(cluster: LocalCluster, quotas: int, percent: int) -> None:
     assert seen == list(range(first, first + puts)), "the watcher has missed or repeated an event"
     used_bytes = int(status(writer)["dbSizeInUse"])
     assert used_bytes > QUOTA_BYTES / 2, f"only {used_bytes} bytes of history are left"
-    cluster.assert_same_data()
+    # A hash depends on the compacted revision, which keeps rising for some seconds after the last put.
+    wait("the members have the same hash", lambda: len({kv_hash(it, seen[-1]) for it in cluster.members}) == 1)
     print(f"{puts} puts have succeeded. The store has used at most {100 * peak_bytes // QUOTA_BYTES}% of its quota.")
 
 
