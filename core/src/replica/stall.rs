@@ -194,19 +194,19 @@ impl Replica {
     fn observe_progress(&mut self) {
         let (now, period) = (self.now, self.stall_period());
         let (persisted, issued) = self.raft.writes();
-        let commit = self.raft.status().commit;
+        // The applier gets only durable entries, so it is not to blame for a log that hangs.
+        let due = self.raft.status().commit.min(self.raft.durable());
         // A member with a diverged or lost state applies nothing, and serves no clients anyway.
-        let applied = if self.is_diverged() { commit } else { self.applied };
+        let applied = if self.is_diverged() { due } else { self.applied };
         let Stalls { log, apply, episode } = &mut self.stalls;
         log.observe(now, persisted.0, issued.0);
-        apply.observe(now, applied.0, commit.0);
+        apply.observe(now, applied.0, due.0);
 
         let waited = log.waited(now).max(apply.waited(now));
         if waited < period {
             episode.take_if(|episode| now >= episode.late_at + RECOVERY_PERIODS * period);
             return;
         }
-        // The applier gets only durable entries, so it waits for a log that hangs.
         let stage = if log.waited(now) >= period { Stage::Log } else { Stage::Apply };
         let episode = episode.get_or_insert_with(|| Episode::new(stage, now));
         episode.stage = stage;
