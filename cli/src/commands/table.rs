@@ -533,13 +533,6 @@ const COMMANDS: &[Command] = &[
         .flags(doctor::FLAGS)
         .formats(&[Json, Simple, Table])
         .of(OWN),
-    command(Cluster, "config show", |c| config::show::show(c).boxed())
-        .about("Shows the flags of all members side by side, and marks their differences")
-        .usage("[options]")
-        .example("config show --all")
-        .flags(config::show::FLAGS)
-        .formats(&[Json, Simple])
-        .of(OWN),
     command(Cluster, "usage", |c| usage::usage(c).boxed())
         .about("Shows which prefixes and keys use the storage quota")
         .usage("[options] [prefix]")
@@ -572,6 +565,13 @@ const COMMANDS: &[Command] = &[
         .completes(&[Key])
         .formats(&[Simple])
         .bytes_from(0)
+        .of(OWN),
+    command(Cluster, "config show", |c| config::show::show(c).boxed())
+        .about("Shows the flags of all members side by side, and marks their differences")
+        .usage("[options]")
+        .example("config show --all")
+        .flags(config::show::FLAGS)
+        .formats(&[Json, Simple])
         .of(OWN),
     command(Cluster, "config set", |c| config::set::set(c).boxed())
         .destructive()
