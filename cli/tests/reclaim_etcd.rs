@@ -70,7 +70,7 @@ fn etcd_is_defragmented_with_the_leader_last() {
             failed => break failed,
         }
     };
-    assert!(code == 1 && output.contains("--quota-backend-bytes is 2.0 MB. To find the largest prefixes"), "{output}");
+    assert!(code == 1 && output.contains("its quota is 2.0 MB. To find the largest prefixes"), "{output}");
 
     assert_eq!(run(&all, "del /jobs/ --prefix").0, 0);
     let balancer = balance(members.each_ref().map(|member| member.client_address().to_owned()));
