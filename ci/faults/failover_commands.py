@@ -70,7 +70,8 @@ DIRECT = [
     [Step("status", "^Leader (?!{victim})")],
     [Step("top --count 1 --interval 100ms", "^Per second on|does not support top", EACH)],
     [Step("config show", "is not shown|differ|runs etcd", EACH)],
-    [Step("doctor", "{victim}", (1, 2))],
+    # doctor also reports this test's unsafe flag for each member that responds.
+    [Step("doctor", "^(?!.*strict-reconfig-check).*{victim}", (1, 2))],
     [Step("context set {id}"), Step("context update {id}", "is unchanged")],
     [
         Step("quota set /{id}/ 1MiB", "Quota set|runs etcd", (0, 1)),
