@@ -56,6 +56,24 @@ async fn all_members_come_back_at_new_and_swapped_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_without_the_initial_cluster_keeps_its_listed_url() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut nodes = started(&folder, 3, &[]);
+    nodes[0].eventually_write("before").await;
+    nodes[0].kill();
+    let mut flags = nodes[0].flags();
+    let position = flags.iter().position(|flag| flag == "--initial-cluster").unwrap();
+    flags.drain(position..=position + 1);
+    nodes[0].replace_flags(flags);
+    let other_spelling = nodes[0].peer_url().replace("127.0.0.1", "localhost");
+    nodes[0].flag("--initial-advertise-peer-urls", &other_spelling);
+    nodes[0].start_and_wait();
+    nodes[0].eventually_write("after").await;
+    assert!(!nodes[0].log().contains("has new peer URLs"));
+    wait_listed(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: restarts members many times"]
 async fn members_move_while_the_others_run_or_are_down() {
     let folder = tempfile::tempdir().unwrap();

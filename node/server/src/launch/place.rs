@@ -40,7 +40,10 @@ pub(super) fn roster(config: &MemberConfig, data_dir: &DataDir, started: &Recove
 fn flags(config: &MemberConfig, own: NodeId, members: &Members) -> Flags {
     let advertised = texts(&config.advertise_peer_urls);
     let (own_entries, entries): (Vec<_>, Vec<_>) = config.initial_cluster.iter().partition(|it| it.name == config.name);
-    let is_default = entries.is_empty() && (advertised == [DEFAULT_URL] || config.default_host.is_some());
+    // Without the flag, the list only repeats the advertised URLs, which may be another spelling of the recorded ones.
+    let has_others = members.iter().any(|record| record.id != own);
+    let has_default_url = advertised == [DEFAULT_URL] || config.default_host.is_some();
+    let is_default = entries.is_empty() && (has_others || has_default_url);
     let own_entry = own_entries.first().filter(|_| config.member.is_some() && !is_default);
     // Names often follow the addresses. If this member has a new name, any unknown name may belong to any unlisted member.
     let is_renamed = members.get(own).is_some_and(|record| record.name != config.name);
