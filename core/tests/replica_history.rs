@@ -111,13 +111,31 @@ fn history_gives_way_for_one_follower_unless_its_disk_is_sick() {
 }
 
 #[test]
+fn a_follower_that_starts_on_a_full_disk_costs_no_history() {
+    let mut cluster = elected(3, None, FEATURE_LEVEL);
+    (1..=3).for_each(|member| cluster.step(NodeId(member), disk(Room::Enough, 300_000)));
+    write(&mut cluster, "k", 1_000, 90);
+    cluster.run(MINUTE + 5 * SECOND);
+    let follower = cluster.follower();
+    cluster.restart(follower);
+    cluster.step(follower, disk(Room::Full, 50_000));
+    cluster.run(20 * SECOND);
+    assert_eq!(history_bytes(&cluster), 89_000);
+}
+
+#[test]
 fn the_retention_of_a_follower_binds_a_leader_without_one() {
     let mut cluster = elected(3, Some(QUOTA_BYTES), FEATURE_LEVEL);
     let follower = cluster.follower();
     cluster[follower].config.auto_compaction = Some(AutoCompaction::Periodic(60 * MINUTE));
+    let change = |retention| Request::Command(overrides::Command { quota: Change::Keep, retention }.into());
+    perform(&mut cluster, change(Change::Set(Retention::of_period(60 * MINUTE)))).unwrap();
+    cluster.run(SECOND);
     cluster.restart(follower);
     write(&mut cluster, "k", 1_000, 90);
-    cluster.run(2 * MINUTE);
+    cluster.run(MINUTE + 5 * SECOND);
+    perform(&mut cluster, change(Change::Unset)).unwrap();
+    cluster.run(MINUTE);
     assert_ne!(cluster.leader(), follower);
     assert_eq!(history_bytes(&cluster), 89_000);
 }

@@ -13,6 +13,7 @@ use super::{Capacity, HistoryLimit, LimitedResource};
 use crate::command::Command;
 use crate::replica::Replica;
 use crate::replica::io::Output;
+use crate::replica::space::Room;
 use crate::request::AlarmKind;
 use crate::{Instant, NodeId, Revision};
 
@@ -39,8 +40,8 @@ pub struct Discard {
 pub(super) struct DiskWatch {
     /// The number of consecutive ticks at which the disk has been crowded.
     crowded_ticks: u32,
-    /// The most space that this process could ever use.
-    peak_bytes: u64,
+    /// The most space that this process could use while it had room. It is unknown if the process has always lacked room.
+    peak_bytes: Option<u64>,
 }
 
 impl Replica {
@@ -86,7 +87,8 @@ impl Replica {
         let (disk, index) = self.space.measurements();
         let DiskWatch { crowded_ticks, peak_bytes } = self.compactor.disk;
         let is_needed = || self.space_status().refuses_growth || self.peers().is_empty();
-        let counts = |bytes: &u64| crowded_ticks > DISK_TICKS && (*bytes >= peak_bytes / SICK_DISK_PART || is_needed());
+        let is_healthy = |bytes: u64| peak_bytes.is_some_and(|peak_bytes| bytes >= peak_bytes / SICK_DISK_PART);
+        let counts = |bytes: &u64| crowded_ticks > DISK_TICKS && (is_healthy(*bytes) || is_needed());
         Capacity {
             quota_bytes: self.quota_bytes(),
             disk_bytes: usable_disk_bytes(disk).filter(counts),
@@ -95,12 +97,13 @@ impl Replica {
     }
 
     fn watch_disk(&mut self) {
-        let disk_bytes = usable_disk_bytes(self.space.measurements().0);
+        let (disk, _) = self.space.measurements();
+        let disk_bytes = usable_disk_bytes(disk);
         let capacity = Capacity { quota_bytes: None, disk_bytes, index_bytes: None };
         let is_crowded = self.space_status().is_short || self.exceeded_limit(capacity).is_some();
         let watch = &mut self.compactor.disk;
         watch.crowded_ticks = if is_crowded { watch.crowded_ticks.saturating_add(1) } else { 0 };
-        watch.peak_bytes = watch.peak_bytes.max(disk_bytes.unwrap_or(0));
+        watch.peak_bytes = watch.peak_bytes.max(disk_bytes.filter(|_| disk.room == Room::Enough));
     }
 
     /// Returns the lowest limit of `capacity` that this member's history exceeds.

@@ -65,9 +65,10 @@ impl Replica {
         }
     }
 
-    /// Tells the leader about the retention in this member's flags, if that is due.
+    /// Tells the leader about the retention in this member's flags, if that is due. It does so during an override too,
+    /// which may end at any time.
     pub(super) fn report_retention(&mut self, out: &mut Vec<Output>) {
-        if self.config.auto_compaction.is_none() || self.compactor.footprint.overrides.retention.is_some() {
+        if self.config.auto_compaction.is_none() {
             return;
         }
         // The first report to a new leader may be lost while the streams open.
