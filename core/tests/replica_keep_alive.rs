@@ -8,7 +8,7 @@ use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::{Alarm, AlarmKind, Lease};
 use quorate_core::{LeaseId, NodeId, RequestId, Ttl};
 
-use crate::support::{self, APPLIES, Cluster, HASHES, MILLI, put};
+use crate::support::{self, APPLIES, Cluster, MILLI, SIGNS_OF_LAG, put};
 
 const ID: LeaseId = LeaseId(7);
 const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -114,7 +114,7 @@ fn a_lease_does_not_expire_while_its_keep_alive_waits_for_a_revocation_that_fail
         let mut cluster = with_lease(2, 300);
         let leader = cluster.leader();
         cluster.stall_applier(leader);
-        cluster.lose(HASHES); // Otherwise the leader would notice its lag, and hand over.
+        cluster.lose(SIGNS_OF_LAG);
         for command in [Command::RaiseAlarm(alarm), Command::LeaseRevoke(ID), Command::ClearAlarm(alarm)] {
             cluster.perform(command);
         }
@@ -146,7 +146,7 @@ fn a_keep_alive_that_arrives_just_in_time_keeps_its_lease_while_the_quorum_respo
 #[test]
 fn a_keep_alive_waits_until_the_clearing_of_a_checkpoint_is_committed_but_not_until_it_is_applied() {
     let mut cluster = with_lease(3, 1);
-    cluster.lose(HASHES); // Otherwise the leader would notice its lag, and hand over.
+    cluster.lose(SIGNS_OF_LAG);
     let leader = cluster.leader();
     cluster.stall_applier(leader);
     cluster.run(1500 * MILLI);

@@ -11,7 +11,7 @@ use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::{Lease, MemberChange};
 use quorate_core::{Incarnation, LeaseId, LogIndex, NodeId, Ttl};
 
-use crate::support::{self, APPLIES, Cluster, HASHES, MILLI, command, put, record};
+use crate::support::{self, APPLIES, Cluster, MILLI, SIGNS_OF_LAG, command, put, record};
 
 fn config(member: u64) -> Config {
     Config { initial_members: (1..=3).map(record).collect(), ..support::config(member) }
@@ -85,10 +85,9 @@ fn confirmed_reads_are_dropped_when_they_time_out_but_requests_of_followers_are_
     let mut cluster = elected();
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let reads = |cluster: &Cluster| cluster[leader].replica.memory_for_clients().1;
-    // The followers commit the put. The leader cannot apply it, so confirmed reads have to wait. Without the
-    // followers' hashes it does not notice its lag, and stays the leader.
+    // The followers commit the put. The leader cannot apply it, so confirmed reads have to wait.
     cluster[leader].holds = APPLIES;
-    cluster.lose(HASHES);
+    cluster.lose(SIGNS_OF_LAG);
     cluster.ask(leader, put("k", "v"));
     cluster.run(10 * MILLI);
     let ids = cluster.ask_all(leader, vec![Request::ReadIndex; 100]);

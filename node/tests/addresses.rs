@@ -45,7 +45,7 @@ fn copies(originals: &[Node], folder: &Path) -> Vec<Node> {
 async fn all_members_come_back_at_new_and_swapped_addresses() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = started(&folder, 3, &[]);
-    nodes[0].eventually_write("before").await;
+    nodes[0].eventually_write("k").await;
     nodes.iter_mut().for_each(Node::kill);
     (nodes[0].peer_port, nodes[1].peer_port) = (nodes[1].peer_port, nodes[0].peer_port);
     nodes[2].moves();
@@ -131,12 +131,12 @@ async fn a_copy_replaces_its_original_only_after_member_update() {
 async fn copies_of_all_members_form_a_cluster_beside_the_originals() {
     let (folder, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut nodes = started(&folder, 3, &[]);
-    nodes[0].eventually_write("both").await;
+    nodes[0].eventually_write("key of both").await;
     nodes.iter_mut().for_each(Node::kill);
     let mut copies = copies(&nodes, elsewhere.path());
     start_all(&mut nodes[1..]);
     start_all(&mut copies[..2]);
-    copies[0].eventually_write("rehearsal").await;
+    copies[0].eventually_write("key of the rehearsal").await;
     copies[2].start_and_wait();
     nodes[0].start_and_wait();
     wait_listed(&copies).await;

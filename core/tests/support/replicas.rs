@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate_core::command::Command;
 use quorate_core::entry::RecoveryState;
 use quorate_core::error::Error;
-use quorate_core::replica::Config;
 use quorate_core::replica::io::{Input, Output, Request, Response};
+use quorate_core::replica::{Config, PeerMessage};
 use quorate_core::request::{KeyRange, MemberChange, PutRequest, RangeRequest};
 use quorate_core::{Blob, Incarnation, Instant, NodeId, RequestId};
 
@@ -109,3 +109,7 @@ impl Member<Process> {
         self.count(|it| *it == Output::Removed) > 0
     }
 }
+
+/// The messages by which a member notices that its applier lags. A leader that loses them keeps its role and its clients.
+pub(crate) const SIGNS_OF_LAG: Filter =
+    |it| HASHES(it) || matches!(it, Output::Send { message: PeerMessage::AreYouWell, .. });

@@ -59,6 +59,11 @@ fn missing_third(recorded: &str, url: &str) -> Roster {
     first
 }
 
+/// Lets `first` reach the original member 3, which refuses the stream until it has dialled back.
+fn find_third(first: &mut Roster) {
+    assert_eq!(dial(first, "c", &mut original(3)), Err(Objection::Unchecked));
+}
+
 #[test]
 fn a_member_moves_once_its_old_url_has_failed() {
     let (mut first, mut moved) = (original(1), start(3, 4, "abc", "abC", settled('c')));
@@ -110,7 +115,7 @@ fn no_process_counts_beside_a_running_original() {
         [("abc", Marks::default()), ("abC", Marks::default()), ("abc", copied('c')), ("abC", copied('c'))]
     {
         let mut first = missing_third("abc", "c");
-        dial(&mut first, "c", &mut original(3)).unwrap();
+        find_third(&mut first);
         assert_eq!(dial(&mut start(3, 4, "abc", listed, marks), "a", &mut first), Err(Objection::Taken));
     }
 }
@@ -119,7 +124,7 @@ fn no_process_counts_beside_a_running_original() {
 fn the_process_at_the_recorded_url_ousts_another_for_good() {
     let (mut first, mut clone) = (missing_third("abc", "c"), start(3, 4, "abc", "abc", Marks::default()));
     assert_eq!(dial(&mut clone, "a", &mut first), Ok(()));
-    dial(&mut first, "c", &mut original(3)).unwrap();
+    find_third(&mut first);
     assert_eq!(first.holder(NodeId(3)), Some(ProcessId(Some(3))));
     first.not_found(NodeId(3), "c");
     assert_eq!(dial(&mut clone, "a", &mut first), Err(Objection::Duplicate));
