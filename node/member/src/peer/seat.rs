@@ -4,7 +4,7 @@
 //! from only one process per peer, the *holder* of that peer's seat:
 //!
 //! - The process that answers at the peer's recorded URLs always gets the seat.
-//! - Any other process gets it only if all those URLs have failed, no stream to the holder is open, and [`Claim::check`] passes.
+//! - Any other process gets it only if all those URLs have failed, no stream to the holder is open, and `Claim::check` passes.
 //! - A process that was seen beside a live holder never gets it that way, and is told that it is a copy.
 
 use std::collections::{BTreeMap, BTreeSet};
