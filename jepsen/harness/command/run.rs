@@ -336,19 +336,22 @@ async fn inflict(
     Ok(())
 }
 
-/// Finishes the run after the writers have stopped. Writes [`workload::LAST_KEY`], reads all keys from every member to reveal
-/// lost writes, and waits until all watchers have seen the last key.
+/// Finishes the run after the writers have stopped. Reads all keys from every member to reveal lost writes, writes
+/// [`workload::LAST_KEY`], and waits until all watchers have seen that key.
+///
+/// The write comes last, so that the watchers see every change that the reads show. Otherwise the checker would have to guess
+/// which leases have expired in between.
 async fn conclude(cluster: &Cluster, operator: &mut Client, watchers: &mut JoinSet<()>) -> anyhow::Result<()> {
     const TIMEOUT: Duration = Duration::from_secs(60);
     let calls = async {
-        while operator.put(workload::LAST_KEY, String::new(), None).await.is_err() {}
         for number in cluster.numbers() {
             operator.routes = Arc::new(vec![(format!("m{number}"), cluster.connection(number).route)].into());
             operator.disconnect();
             while operator.execute(Op::Range(RangeRequest::new(KeyRange::From("\0".into())))).await.is_err() {}
         }
+        while operator.put(workload::LAST_KEY, String::new(), None).await.is_err() {}
     };
-    tokio::time::timeout(TIMEOUT, calls).await.context("the final write and reads timed out")?;
+    tokio::time::timeout(TIMEOUT, calls).await.context("the final reads and write timed out")?;
     let watched = async { while watchers.join_next().await.is_some() {} };
     tokio::time::timeout(TIMEOUT, watched).await.context("a watcher did not receive the final write")
 }
