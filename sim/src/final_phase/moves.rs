@@ -114,6 +114,11 @@ impl Moves {
         probe: &mut Probe,
         now: Nanos,
     ) -> Result<bool, Violation> {
+        // The rounds wait for sound members, but one whose damage was never noticed may stay suspect for good.
+        let has_suspect = env.machines[..env.setup.members].iter().any(|machine| machine.damage.is_unreliable());
+        if has_suspect && !self.has_begun() {
+            self.rounds = None;
+        }
         let Some(rounds) = self.rounds.as_mut().filter(|_| !env.is_embedded) else { return Ok(true) };
         self.duplicates.iter_mut().flatten().try_for_each(|duplicate| duplicate.check_refused(env))?;
         if self.coexists_until.take_if(|until| now >= *until).is_some() {
