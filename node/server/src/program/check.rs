@@ -13,9 +13,7 @@ use crate::terminal::{escape, print, print_error};
 /// Checks `config`, whose flags have passed the parser.
 pub(super) fn run(config: &MemberConfig) -> ExitCode {
     config.warnings.iter().for_each(|warning| print_error(format_args!("Warning: {}", escape(warning))));
-    let unmentioned =
-        config.flags.0.iter().filter(|it| !config.warnings.iter().any(|text| text.contains(&it.flag.name)));
-    for problem in unmentioned.filter_map(|listed| risk(&listed.flag)) {
+    for problem in config.flags.0.iter().filter_map(|listed| risk(&listed.flag)) {
         print_error(format_args!("Warning: the member {problem}"));
     }
     match check(config) {
