@@ -231,8 +231,10 @@ pub(crate) async fn create_from(
                 bytes += value.len();
                 puts.push(PutRequest { key, value, ..Default::default() });
             }
-            let (connection, first, count) = (connections[txns % connections.len()].clone(), sent, puts.len());
-            (txns, sent) = (txns + 1, sent + count);
+            let connection = connections[txns % connections.len()].clone();
+            let (first, count) = (sent, puts.len());
+            txns += 1;
+            sent += count;
             running.spawn(async move { (first, count, insist(&connection, batch(puts)).await) });
         }
         let Some(done) = running.join_next().await else { break };
