@@ -14,7 +14,8 @@ const ANSWER_BYTES_MAX: u64 = 4096;
 
 /// Whether [`ask`] would succeed without a question. The names etcdctl and etcdutl never ask, as etcd's tools do not.
 pub(crate) fn is_given(args: &Args) -> bool {
-    args.bool(YES.name) || !terminal::is_enabled()
+    // Under those names, a command may lack the flag.
+    !terminal::is_enabled() || args.bool(YES.name)
 }
 
 /// Shows `consequence`, and waits for the user to agree. It is a sentence without its period, such as "this deletes all

@@ -61,5 +61,7 @@ async fn the_only_member_can_never_stop_and_etcdctl_has_no_new_flag() {
     check(&server.endpoint, "member can-stop default --wait 1h", 1, "a cluster of one voter has no quorum without it");
     let output = quoratectl(&server.endpoint, &["member", "remove", "1", "--yes"]).arg0("etcdctl").output().unwrap();
     assert!(String::from_utf8_lossy(&output.stderr).contains("unknown flag: --yes"));
+    let output = quoratectl(&server.endpoint, &["member", "remove", "1"]).arg0("etcdctl").output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("member not found"), "{output:?}");
     server.stop().await;
 }
