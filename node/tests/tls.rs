@@ -223,7 +223,10 @@ async fn under_load_certificates_are_renewed_and_members_restarted_and_no_reques
                 until_ok(node, async || put(node, client.clone()).await).await;
             }
         }
-        KvClient::new(lasting.clone()).range(range()).await.unwrap();
+        // The last step ends this connection, because it was opened with a certificate of the old CA.
+        if step < 2 {
+            KvClient::new(lasting.clone()).range(range()).await.unwrap();
+        }
     }
     // The puts above do not prove that the last change was read, because files are checked at most every 250 ms.
     wait_for("the old CA is still trusted, or the new one is not", &nodes[0], async || {
