@@ -19,6 +19,7 @@ import tempfile
 import threading
 import time
 from pathlib import Path
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 
@@ -43,12 +44,12 @@ def watch(member: Member, first: int, seen: list[int]) -> None:
             seen.extend(int(event["kv"]["mod_revision"]) for event in events)
 
 
-def status(member: Member) -> dict:
-    return member.call("maintenance/status", {})
+def status(member: Member) -> dict[str, Any]:
+    return dict(member.call("maintenance/status", {}))
 
 
 def kv_hash(member: Member, revision: int) -> int:
-    return member.call("maintenance/hashkv", {"revision": revision})["hash"]
+    return int(member.call("maintenance/hashkv", {"revision": revision})["hash"])
 
 
 def disturb(cluster: LocalCluster) -> None:
