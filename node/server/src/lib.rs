@@ -40,6 +40,7 @@ mod lasting;
 pub mod launch;
 pub mod listener;
 mod migration;
+mod overridden;
 pub mod peer;
 pub mod program;
 pub mod proxy;

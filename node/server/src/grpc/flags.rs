@@ -13,7 +13,7 @@ use quorate_member::status::Status;
 use tonic::{Request, Response};
 
 use super::{Caller, Server, add_service};
-use crate::config::overridden_flags;
+use crate::overridden::overridden_flags;
 
 /// The size limit of a request, which has no fields.
 const REQUEST_BYTES_MAX: usize = 16 << 10;

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use super::queue::Queue;
 use super::worker::{Answer, DriverItem, LogItem, Wakeups, Worker};
 use super::{Following, Observer, Peers, deadline, since};
-use crate::config::overridden_flags;
+use crate::overridden::overridden_flags;
 
 /// Under heavy writes, history gives way every second. It is logged at most this often.
 const DISCARD_LOG_INTERVAL: Duration = Duration::from_secs(30);
