@@ -409,7 +409,9 @@ fn named_alarms(bytes: &Bytes) -> Vec<Alarm> {
 /// Whether a cluster that awaits a restore serves the request.
 fn is_served_without_data(request: &ClientRequest) -> bool {
     let ClientRequest::Background(task) = request else { return false };
-    task.alarm_command().is_some() || matches!(task, BackgroundTask::Alarms | BackgroundTask::AuthStatus)
+    // A backup may need a higher quota.
+    let is_setting = matches!(task, BackgroundTask::Override(_));
+    is_setting || task.alarm_command().is_some() || matches!(task, BackgroundTask::Alarms | BackgroundTask::AuthStatus)
 }
 
 /// Whether the request needs no valid token.
