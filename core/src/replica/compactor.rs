@@ -228,7 +228,7 @@ impl Replica {
         let compactor = &mut self.compactor;
         let before = core::mem::replace(&mut compactor.footprint, footprint);
         if before.overrides != footprint.overrides {
-            // The shortage is judged again, so that no plan from before the change is carried out.
+            // Forget the shortage, so that a compaction planned under the old settings is not proposed.
             compactor.shortage = None;
             compactor.next_tick = self.now;
         }

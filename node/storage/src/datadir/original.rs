@@ -19,8 +19,8 @@ impl DataDir {
         self.is_original() == Some(false)
     }
 
-    /// Records this directory as the original, after marking a copy for its peers. A failure is only logged, because a member must be able to start on a full
-    /// disk.
+    /// Records this directory as the original, after marking a copy for its peers. A failure is only logged, because a
+    /// member must be able to start on a full disk.
     pub(super) fn mark_original(&self) {
         if self.is_original() == Some(true) {
             return;
