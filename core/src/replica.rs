@@ -615,7 +615,7 @@ impl Replica {
             PeerMessage::History(message) => self.on_history_message(from, message, out),
             PeerMessage::CallsFail => self.on_calls_fail(from),
             PeerMessage::AreYouWell => self.on_are_you_well(from, out),
-            PeerMessage::Well => self.on_well(from),
+            PeerMessage::Well { applied } => self.on_well(from, applied),
             PeerMessage::Throughput { bytes_per_second } => self.on_throughput(from, bytes_per_second),
             PeerMessage::RebuildForRoom { alarm, is_withdrawn } => self.on_rebuild_notice(alarm, is_withdrawn),
         }

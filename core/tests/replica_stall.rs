@@ -63,6 +63,27 @@ fn the_last_member_to_apply_a_slow_write_does_not_leave() {
 }
 
 #[test]
+fn a_member_that_applies_slow_writes_in_one_batch_does_not_leave_while_the_others_apply_them_singly() {
+    let mut cluster = elected(LEVEL);
+    let (leader, other, batching) = cluster.three();
+    cluster.members.values_mut().for_each(|member| member.holds = APPLIES);
+    for _ in 0..12 {
+        cluster.ask(leader, put("k", "v"));
+    }
+    for _ in 0..12 {
+        cluster.run(800 * MILLI);
+        assert_ne!(verdict(&cluster, batching), Some(Verdict::Leave));
+        for member in [leader, other] {
+            let later = cluster[member].held.split_off(1);
+            cluster.release(member);
+            cluster[member].held.extend(later);
+        }
+    }
+    cluster.run(6 * SECOND);
+    assert_eq!(verdict(&cluster, batching), Some(Verdict::Leave));
+}
+
+#[test]
 fn members_of_an_older_build_are_not_asked() {
     let mut cluster = elected(FeatureLevel(LEVEL.0 - 1));
     let (leader, hung, _) = cluster.three();

@@ -151,7 +151,10 @@ pub enum PeerMessage {
     /// Asks a voter whether it could serve the sender's clients, because the sender's log or applier makes no progress.
     AreYouWell,
     /// The reply to [`PeerMessage::AreYouWell`]. A member that is not well sends none.
-    Well,
+    Well {
+        /// The last entry that the sender has applied.
+        applied: LogIndex,
+    },
 }
 
 impl PeerMessage {

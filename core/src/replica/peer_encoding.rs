@@ -97,7 +97,7 @@ layout! {
     Long(13) => CallsFail,
     Long(14) => History(message),
     Long(15) => AreYouWell,
-    Long(16) => Well,
+    Long(16) => Well { applied },
 }
 
 impl PeerMessage {

@@ -3,6 +3,7 @@
 //! A member whose log or applier makes no progress asks the other voters whether they work. It leaves once a quorum of them
 //! has kept saying so, and it serves again as soon as no quorum does, because it can still renew leases and answer serializable
 //! reads. A member that is late itself does not answer, so nobody leaves if all disks hang, or if one write is slow everywhere.
+//! Appliers batch entries differently, so an answer counts against an applier only if it covers the entries of its batch.
 //!
 //! The member's role does not matter here: a leader also hands over (`pace.rs`). Safety does not depend on any of this.
 
@@ -14,7 +15,7 @@ use super::io::Output;
 use super::lag::lag_max;
 use super::{PeerMessage, Replica};
 use crate::entry::RecoveryState;
-use crate::{FeatureLevel, Instant, NodeId};
+use crate::{FeatureLevel, Instant, LogIndex, NodeId};
 
 /// The level from which all members understand [`PeerMessage::AreYouWell`].
 pub const LEVEL: FeatureLevel = FeatureLevel(11);
@@ -84,6 +85,8 @@ struct Episode {
     /// When the member was last late.
     late_at: Instant,
     has_stalled: bool,
+    /// The applied index at which the applier became late, and the last entry that its batch may have.
+    batch: Option<(LogIndex, LogIndex)>,
     next_question: Instant,
     /// The voters that have answered since the latest question.
     answers: BTreeSet<NodeId>,
@@ -120,7 +123,13 @@ impl Progress {
 
 impl Episode {
     fn new(stage: Stage, now: Instant) -> Self {
-        Self { stage, late_at: now, has_stalled: false, next_question: now, answers: BTreeSet::new(), quorum: None }
+        let answers = BTreeSet::new();
+        Self { stage, late_at: now, has_stalled: false, batch: None, next_question: now, answers, quorum: None }
+    }
+
+    /// Whether a voter that has `applied` this index is still busy with the entries that make this member late.
+    fn is_shared_by(&self, applied: LogIndex) -> bool {
+        self.stage == Stage::Apply && self.batch.is_some_and(|(_, last)| applied < last)
     }
 }
 
@@ -176,13 +185,15 @@ impl Replica {
             && !self.is_diverged()
             && !self.is_aside();
         if is_in_service && waited < self.stall_period() && self.stall().is_none() {
-            out.push(Output::Send { to: from, message: PeerMessage::Well });
+            out.push(Output::Send { to: from, message: PeerMessage::Well { applied: self.applied } });
         }
     }
 
     /// Handles [`PeerMessage::Well`].
-    pub(super) fn on_well(&mut self, from: NodeId) {
-        let Some(episode) = &mut self.stalls.episode else { return };
+    pub(super) fn on_well(&mut self, from: NodeId, applied: LogIndex) {
+        let Some(episode) = self.stalls.episode.as_mut().filter(|episode| !episode.is_shared_by(applied)) else {
+            return;
+        };
         episode.answers.insert(from);
         if self.raft.is_quorum_of(&episode.answers) {
             let first = Quorum { first: self.now, latest: self.now, clients: Clients::Served };
@@ -211,6 +222,9 @@ impl Replica {
         let episode = episode.get_or_insert_with(|| Episode::new(stage, now));
         episode.stage = stage;
         episode.late_at = now;
+        if episode.batch.is_none_or(|(before, _)| before != applied) {
+            episode.batch = Some((applied, due));
+        }
         episode.has_stalled |= waited >= STALL_PERIODS * period;
     }
 

@@ -83,7 +83,7 @@ const GOLDEN: [(&str, &str); 38] = [
     ("80 0e 01", "History(WantCapacity)"),
     ("80 0e 02", "History(HasRetention)"),
     ("80 0f", "AreYouWell"),
-    ("80 10", "Well"),
+    ("80 10 07", "Well { applied: LogIndex(7) }"),
 ];
 
 fn frame(hex: &str) -> Bytes {
