@@ -149,6 +149,8 @@ marks! {
     WindowRewound "several snapshot chunks in flight are lost",
     ReadBehindLargeDelete "a transaction reads a put that follows its large delete",
     SeveralLargeDeletes "a batch has several large deletes",
+    WatchHubLent "watchers need the disk, so another thread serves them",
+    WatchQueueOverflows "watchers wait for the disk until their queue is full",
     WatcherPostponed "a watcher gets a large revision in a later pass",
     DiskFull "a member uses up its reserve of disk space",
     ReclaimPaused "a defragmentation frees too little",

@@ -44,15 +44,18 @@
 
 mod batch;
 mod catchup;
+mod follow_up;
 mod index;
 mod large;
 mod progress;
+mod reads;
 mod ring;
 mod stream;
 mod watcher;
 
 pub use catchup::WatchedKeys;
-pub use large::{RevisionLimits, Unserved};
+pub use follow_up::{FOLLOW_UP_INTERVAL, FOLLOW_UP_TIME, FOLLOW_UP_WATCHERS_MAX, POLLED_WATCH};
+pub use large::{Changes, RevisionLimits, Unserved};
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -67,6 +70,7 @@ use crate::{Instant, JobId, Revision, StreamId, WatchId};
 
 use batch::Unfinished;
 use catchup::HistoryRead;
+use follow_up::FollowUps;
 use index::Index;
 use ring::{Ring, SharedEvents};
 use stream::Stream;
@@ -271,6 +275,8 @@ pub struct WatchHub {
     compacted: Revision,
     streams: BTreeMap<StreamId, Stream>,
     watchers: BTreeMap<WatcherId, Watcher>,
+    /// The number of watchers with `prev_kv`.
+    prev_kv_watchers: usize,
     /// The synced watchers, including those that wait for a future revision. They have received every event up to
     /// `revision`. Each watcher is in either `index` or `lagging`.
     index: Index,
@@ -289,6 +295,7 @@ pub struct WatchHub {
     ring_next: Revision,
     /// The progress timers, ordered by deadline.
     timers: BTreeSet<(Instant, WatcherId)>,
+    follow_ups: FollowUps,
     room: Option<Arc<dyn Room>>,
     limits: RevisionLimits,
 }
@@ -297,8 +304,8 @@ crate::at_rest! {
     WatchHub {
         temporary: lagging, ready, reading;
         parts: streams, unfinished;
-        lasting: config, now, rng, revision, compacted, watchers, index, ring, jobs, history_next, ring_next, timers,
-            room, limits;
+        lasting: config, now, rng, revision, compacted, watchers, prev_kv_watchers, index, ring, jobs, history_next,
+            ring_next, timers, follow_ups, room, limits;
     }
 }
 
@@ -325,6 +332,7 @@ impl WatchHub {
             compacted,
             streams: BTreeMap::new(),
             watchers: BTreeMap::new(),
+            prev_kv_watchers: 0,
             index: Index::new(config.seed),
             lagging: BTreeSet::new(),
             ready: BTreeSet::new(),
@@ -335,6 +343,7 @@ impl WatchHub {
             history_next: Revision(0),
             ring_next: Revision(0),
             timers: BTreeSet::new(),
+            follow_ups: FollowUps::default(),
             room: None,
             limits: RevisionLimits::NONE,
             config,
@@ -357,6 +366,7 @@ impl WatchHub {
         self.ring.expire(now);
         self.catch_up(previous, out);
         self.send_due_progress(out);
+        self.send_follow_ups(out);
         self.check();
     }
 
@@ -393,7 +403,8 @@ impl WatchHub {
         if self.wants_pass() {
             return self.now;
         }
-        self.timers.first().map_or(Instant::FAR, |&(at, _)| at).min(self.ring.deadline())
+        let periodic = self.timers.first().map_or(Instant::FAR, |&(at, _)| at);
+        periodic.min(self.follow_ups.deadline(self.revision)).min(self.ring.deadline())
     }
 
     /// Returns the numbers of streams and watchers.
@@ -459,6 +470,7 @@ impl WatchHub {
             assert!(watcher.state == WatcherState::Synced || watcher.next <= self.revision, "{id:?} {watcher:?}");
             assert!(watcher.state == WatcherState::Synced || watcher.next >= self.compacted, "{id:?} {watcher:?}");
         }
+        assert_eq!(self.prev_kv_watchers, self.watchers.values().filter(|watcher| watcher.prev_kv).count());
         let blocked: usize = self.streams.values().map(|stream| stream.blocked.len()).sum();
         assert!(blocked + self.ready.len() <= self.lagging.len(), "{blocked} blocked, {} ready", self.ready.len());
     }

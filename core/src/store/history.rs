@@ -190,6 +190,15 @@ impl View {
         let rev = Rev::put(main, sub, value.len());
         Some(KeyValue { value, ..key_value(key.clone(), rev, meta) })
     }
+
+    /// Whether [`View::previous`] needs only [resident](Rows::get_resident) rows.
+    pub(crate) fn is_previous_resident(&self, rows: &dyn Rows, event: &Event) -> bool {
+        let Some((main, sub)) = event.previous else { return true };
+        let key = &event.kv.key;
+        let has_meta = self.index.get(key).and_then(|versions| versions.former_meta(main, sub)).is_some();
+        (has_meta || rows.get_resident(&rows::record(self.bank(), main, sub)).is_some())
+            && rows.get_resident(&rows::value(self.bank(), key, main, sub)).is_some()
+    }
 }
 
 /// Returns the main revision, the sub revision and the record in a row.

@@ -111,8 +111,11 @@ impl WatchHub {
 
     /// Whether another pass would make progress.
     pub(super) fn wants_pass(&self) -> bool {
-        let in_ring = (self.ring.from(), (StreamId(0), WatchId(i64::MIN)));
-        (self.reading.is_none() && !self.ready.is_empty()) || self.ready.range(in_ring..).next().is_some()
+        (self.reading.is_none() && !self.ready.is_empty()) || self.has_ready_in_ring()
+    }
+
+    pub(super) fn has_ready_in_ring(&self) -> bool {
+        self.ready.last().is_some_and(|(next, _)| *next >= self.ring.from())
     }
 
     /// Handles the result of a history read.
@@ -259,6 +262,9 @@ impl WatchHub {
     pub(super) fn deliver(&mut self, id: WatcherId, revision: Revision, events: Vec<Delivered>, out: &mut Vec<Output>) {
         let watcher = self.watchers.get_mut(&id).expect("matched watchers exist");
         watcher.active = self.now;
+        if let Some(last) = events.last() {
+            self.follow_ups.note_event(id, last.revision());
+        }
         let response = Response { events, fragment: watcher.fragment, ..Response::to(id.1, revision) };
         self.send(id.0, response, out);
     }

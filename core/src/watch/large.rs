@@ -13,7 +13,7 @@ use alloc::{format, vec};
 use super::index::Index;
 use super::ring::{SharedEvents, event_bytes};
 use super::watcher::{Watcher, WatcherState};
-use super::{Output, Previous, Response, WatchHub, WatchedKeys, WatcherId};
+use super::{Input, Output, Previous, Response, WatchHub, WatchedKeys, WatcherId};
 use crate::error::Error;
 use crate::request::KeyValue;
 use crate::rows::Rows;
@@ -47,6 +47,39 @@ impl RevisionLimits {
     #[must_use]
     pub fn with_budget(self, bytes: u64) -> Self {
         Self { response_bytes: self.response_bytes.max(bytes), ..self }
+    }
+}
+
+/// The changes of an applied batch, for [`WatchHub::publish`].
+#[derive(Clone, Debug)]
+pub struct Changes {
+    pub(super) events: Vec<RevisionEvents>,
+    /// The revisions with deletes that `events` does not list, in ascending order.
+    incomplete: Vec<Revision>,
+}
+
+impl Changes {
+    /// Removes the events from `batch`.
+    pub fn take(batch: &mut Batch) -> Self {
+        let events = core::mem::take(&mut batch.events);
+        let is_incomplete = |revision: &Revision| batch.tombstones.as_ref().is_some_and(|it| it.count(*revision) > 0);
+        let incomplete = events.iter().map(|listed| listed.revision).filter(is_incomplete).collect();
+        Self { events, incomplete }
+    }
+
+    /// Estimates the memory of the events in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.events.iter().flat_map(|revision| &revision.events).map(event_bytes).sum()
+    }
+
+    pub(super) fn is_large(
+        &self,
+        RevisionEvents { revision, events }: &RevisionEvents,
+        limits: RevisionLimits,
+    ) -> bool {
+        self.incomplete.binary_search(revision).is_ok()
+            || events.iter().map(|event| event_bytes(event) + event.previous_cost()).sum::<u64>() > limits.small_bytes
     }
 }
 
@@ -165,32 +198,18 @@ impl WatchedKeys {
 }
 
 impl WatchHub {
-    /// Limits the memory for one revision. The driver must then use [`WatchHub::publish_large`] and [`WatchedKeys::read`].
+    /// Limits the memory for one revision. The driver must then use [`WatchHub::publish`] and [`WatchedKeys::read`].
     pub fn limit_revisions(&mut self, limits: RevisionLimits) {
         self.limits = limits;
     }
 
-    /// Publishes the revisions of `batch` up to the last large one, and removes their events from it. The next input must
-    /// be [`Input::Published`](super::Input::Published) with the remaining events. `view` and `rows` must be the state
-    /// directly after the batch.
-    pub fn publish_large(
-        &mut self,
-        now: Instant,
-        batch: &mut Batch,
-        view: &View,
-        rows: &dyn Rows,
-        out: &mut Vec<Output>,
-    ) {
-        let (state, small_bytes) = (State { view, rows }, self.limits.small_bytes);
-        let is_large = |RevisionEvents { revision, events }: &RevisionEvents| {
-            batch.tombstones.as_ref().is_some_and(|tombstones| tombstones.count(*revision) > 0)
-                || events.iter().map(|event| event_bytes(event) + event.previous_cost()).sum::<u64>() > small_bytes
-        };
-        let Some(last) = batch.events.iter().rposition(is_large) else { return };
+    /// Handles a batch as [`Input::Published`] does, but within the hub's [`RevisionLimits`], and without a catch-up pass.
+    /// `view` and `rows` must be the state directly after the batch.
+    pub fn publish(&mut self, now: Instant, mut changes: Changes, view: &View, rows: &dyn Rows, out: &mut Vec<Output>) {
+        let (state, mut small) = (State { view, rows }, Vec::with_capacity(changes.events.len()));
         self.now = now;
-        let mut small = Vec::new();
-        for events in batch.events.drain(..=last) {
-            if !is_large(&events) {
+        for events in core::mem::take(&mut changes.events) {
+            if !changes.is_large(&events, self.limits) {
                 small.push(events);
                 continue;
             }
@@ -201,6 +220,8 @@ impl WatchHub {
             // The ring must have every event of its revisions.
             self.ring.reset(self.revision);
         }
+        let rest = Input::Published { revision: view.revision(), compacted: view.compacted(), events: small };
+        self.step_without_pass(now, rest, &state, out);
     }
 
     /// Takes watchers out of the history read in progress, because its result lacks their events.

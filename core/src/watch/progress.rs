@@ -22,9 +22,12 @@ impl WatchHub {
         let mut watchers = self.watchers.range(all).map(|(_, watcher)| watcher).peekable();
         // Usually, that is known without visiting the watchers.
         let are_current = || self.lagging.is_empty() && self.streams[&id].latest_start <= self.revision;
-        if watchers.peek().is_some() && (are_current() || watchers.all(|watcher| self.is_current(watcher))) {
+        let is_answered =
+            watchers.peek().is_some() && (are_current() || watchers.all(|watcher| self.is_current(watcher)));
+        if is_answered {
             self.send(id, Response { watch: None, ..Response::to(WatchId(0), self.revision) }, out);
         }
+        self.begin_follow_ups(id, is_answered);
     }
 
     /// Sends progress notifications to the watchers that have been idle for an interval.
@@ -35,7 +38,7 @@ impl WatchHub {
             let watcher = &self.watchers[&id];
             let is_idle = watcher.active + self.interval() <= self.now;
             let since = if is_idle { self.now } else { watcher.active };
-            let is_due = is_idle && self.is_current(watcher) && !self.streams[&id.0].blocks(id.1);
+            let is_due = is_idle && self.may_notify(id);
             if is_due {
                 self.send(id.0, Response::to(id.1, self.revision), out);
             }
@@ -52,6 +55,11 @@ impl WatchHub {
             self.timers.remove(&(old, id));
         }
         self.timers.insert((at, id));
+    }
+
+    /// Whether a watcher may get a notification that its client has not requested.
+    pub(super) fn may_notify(&self, id: WatcherId) -> bool {
+        self.is_current(&self.watchers[&id]) && !self.streams[&id.0].blocks(id.1)
     }
 
     fn is_current(&self, watcher: &Watcher) -> bool {

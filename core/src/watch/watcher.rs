@@ -91,6 +91,7 @@ impl WatchHub {
         };
         self.index.insert(&range, id);
         self.watchers.insert(id, watcher);
+        self.prev_kv_watchers += usize::from(create.prev_kv);
         self.streams.entry(stream).and_modify(|stream| stream.latest_start = stream.latest_start.max(start));
         if create.progress_notify {
             self.arm_progress(id, now);
@@ -174,7 +175,9 @@ impl WatchHub {
     pub(super) fn remove_watcher(&mut self, id: WatcherId) {
         self.leave_state(id);
         let watcher = self.watchers.remove(&id).expect("only held watchers are removed");
+        self.prev_kv_watchers -= usize::from(watcher.prev_kv);
         self.unfinished.remove(id);
+        self.follow_ups.remove(id);
         if let Some(at) = watcher.progress {
             self.timers.remove(&(at, id));
         }

@@ -9,6 +9,7 @@ mod read;
 mod reclaim;
 mod spare_memory;
 mod transfer;
+mod watch_queue;
 mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +30,7 @@ pub use self::read::HistoryRead;
 pub(crate) use self::read::read_chunk;
 use self::reclaim::{Reclaim, Usage};
 use self::transfer::SnapshotReader;
+use self::watch_queue::WatchQueue;
 use crate::backend::{Backend, BackendError, Backends};
 use crate::space;
 
@@ -136,6 +138,8 @@ pub enum Input {
         /// The watchers whose events the read has left out.
         unserved: watch::Unserved,
     },
+    /// The watch hub, which a [`HistoryRead`] has borrowed, with its outputs.
+    HubReturned(Box<WatchHub>, Vec<watch::Output>),
     /// Reclaim unused disk space. (etcd: Defragment)
     Defragment,
     /// Check the stored data for corruption.
@@ -197,7 +201,11 @@ pub struct Applier<B: Backends> {
     backend: B::Backend,
     generation: Generation,
     store: Store,
-    hub: WatchHub,
+    /// It is `None` while it is [lent](watch_queue).
+    hub: Option<Box<WatchHub>>,
+    watch_queue: WatchQueue<Snap<B>>,
+    /// The hub's counts when it was lent.
+    lent_counts: Option<watch::Counts>,
     /// See [`Applier::v2_watches`].
     v2_watches: Arc<AtomicUsize>,
     sessions: Arc<Mutex<Sessions>>,
@@ -243,8 +251,8 @@ pub struct Applier<B: Backends> {
 
 quorate_core::at_rest! {
     Applier<B: Backends> {
-        temporary: hub_outputs, compacting, outgoing, incoming, is_state_lost, spare_bytes;
-        parts: hub;
+        temporary: hub_outputs, compacting, outgoing, incoming, is_state_lost, spare_bytes, lent_counts;
+        parts: hub, watch_queue;
         lasting: config, v2_watches, backends, backend, generation, store, sessions, log_tail, published,
             delete_bytes_max, flushing, unflushed, unflushed_bytes, unflushed_bytes_max, reclaim, peak_bytes,
             kept_index_bytes_max, index_limit_bytes, peak_index_bytes, revision_limits, boot_id, reply_limits, recorder;
@@ -297,7 +305,9 @@ impl<B: Backends> Applier<B> {
             backend,
             generation,
             store,
-            hub,
+            hub: Some(Box::new(hub)),
+            watch_queue: WatchQueue::default(),
+            lent_counts: None,
             sessions,
             log_tail: BTreeMap::new(),
             published,
@@ -426,29 +436,10 @@ impl<B: Backends> Applier<B> {
         self.kept_index_bytes_max = bytes;
     }
 
-    /// Makes the watch hub reserve memory in `room` before it sends events.
-    #[must_use]
-    pub fn limiting_watches(mut self, room: Arc<dyn watch::Room>) -> Self {
-        self.hub.limit_by(room);
-        self
-    }
-
-    /// Returns the watch hub, for invariant checks.
-    #[must_use]
-    pub fn hub(&self) -> &WatchHub {
-        &self.hub
-    }
-
     /// Returns the store, for invariant checks.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
-    }
-
-    /// How many watchers there are.
-    #[must_use]
-    pub fn watchers(&self) -> watch::Counts {
-        self.hub.counts()
     }
 
     /// Whether a turn has work to do even without new inputs.
@@ -460,7 +451,7 @@ impl<B: Backends> Applier<B> {
     /// The latest time at which the next turn must run.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        self.hub.deadline().min(self.reclaim.deadline())
+        self.watch_deadline().min(self.reclaim.deadline())
     }
 
     /// Processes all `inputs` at time `now` and appends the results to `effects`.
@@ -525,15 +516,16 @@ impl<B: Backends> Applier<B> {
                 }
                 Input::Watch(input) => self.watch_before(now, input, inputs.front(), effects),
                 Input::EventsRead { result, unserved } => {
-                    self.hub.leave_out(unserved, &mut self.hub_outputs);
-                    self.watch(now, result, effects);
+                    self.watch_queue.push_history(result, unserved);
+                    self.serve_watchers(now, effects);
                 }
+                Input::HubReturned(hub, outputs) => self.take_back_hub(now, hub, outputs, effects),
                 Input::Verify => effects.verify = Some(self.backend.verify()),
                 Input::Defragment => self.defragment(effects)?,
             }
         }
-        if now >= self.hub.deadline() {
-            self.watch(now, watch::Input::Wake, effects);
+        if now >= self.watch_deadline() {
+            self.serve_watchers(now, effects);
         }
         self.end_costly_transfers(effects);
         self.reclaim.advance(now);
@@ -639,6 +631,7 @@ impl<B: Backends> Applier<B> {
 
     fn unload(&mut self, effects: &mut io::Effects<Snap<B>>) {
         self.store.unload();
+        self.watch_queue.skip_batches();
         self.publish(effects);
     }
 
@@ -672,13 +665,13 @@ impl<B: Backends> Applier<B> {
         self.reclaim = Reclaim::default();
         self.publish(effects);
         self.backends.retain(generation)?;
-        let (revision, compacted) = (self.published.view.revision(), self.published.view.compacted());
-        self.watch(now, watch::Input::Restored { revision, compacted }, effects);
+        self.watch_queue.push_replaced(&self.published);
+        self.serve_watchers(now, effects);
         effects.driver.push(replica::io::Input::Restored {
             index,
             leases: self.store.leases(),
             hash: self.published.view.state_hash(),
-            revision,
+            revision: self.published.view.revision(),
             alarms: self.published.view.alarms().collect(),
             alarmed_bytes: self.store.alarmed_bytes(),
             footprint: self.published.view.footprint(),

@@ -10,6 +10,7 @@
 //! | tokio's workers | handle clients and peers, submit their requests and messages to the driver, and step it (see below) |
 //! | `quorate-log` | writes and syncs the log, reports durable writes to the driver, and reads evicted entries |
 //! | `quorate-apply` | applies committed entries, publishes the new state, and notifies the driver and the watchers |
+//! | `quorate-watch` | serves the watchers in place of the applier, while they need the disk |
 //! | `quorate-history` | reads old revisions for watchers that catch up, and snapshots for followers |
 //! | `quorate-timer` | steps the driver when a heartbeat or a timeout is due, or when other threads leave items to it |
 //! | `quorate-verify`, `quorate-defrag` | run one verification or defragmentation, and then exit |
@@ -191,7 +192,8 @@ impl Member {
         let Parts { replica, wal, applier, peers, observer, epoch } = parts;
         let (status_changed, status) = tokio::sync::watch::channel(replica.status().clone());
         let observer: Arc<dyn Observer> = observer;
-        let (to_log, to_applier, history) = (Queue::new(), Queue::new(), Queue::new());
+        let (to_log, to_applier) = (Queue::new(), Queue::new());
+        let (history, watch_reads) = (Queue::new(), Queue::new());
         let read_side = Arc::new(ReadSide::new(&applier));
         let (diverged, is_diverged) = tokio::sync::watch::channel(replica.is_diverged());
         let (excluded, is_excluded) = tokio::sync::watch::channel(false);
@@ -222,6 +224,7 @@ impl Member {
             resize,
             read_side: Arc::clone(&read_side),
             history: history.clone(),
+            watch_reads: watch_reads.clone(),
             observer: Arc::clone(&observer),
             epoch,
             inputs: VecDeque::new(),
@@ -262,6 +265,10 @@ impl Member {
             spawn("quorate-apply", {
                 let shared = Arc::clone(&shared);
                 move || shared.applier.run(|items| shared.driver.send(items.drain(..)))
+            }),
+            spawn("quorate-watch", {
+                let shared = Arc::clone(&shared);
+                move || run_history(&shared, &watch_reads)
             }),
             spawn("quorate-history", {
                 let shared = Arc::clone(&shared);

@@ -41,6 +41,7 @@ pub(super) const TESTS: &[Test] = tests! {
     /// A snapshot replaces the state of a busy applier, whose watchers continue.
     "member/transfer" => Plain(applier::transfer),
     /// A large revision has the same rows, hash and events with any memory limits. A watcher is canceled only if its events exceed them.
+    /// No watcher makes the applier read from the disk.
     "member/large-revisions" => Plain(large_revisions::run),
     /// A member continues, starts over or refuses to start as documented, for any log, state, damage and flags.
     "member/boot" => Plain(|rng| (0..25).try_for_each(|_| boot::decide(rng))),

@@ -44,6 +44,8 @@ struct GenerationState {
     flush_batches: u64,
     /// The disk is stalled, so no flush completes.
     is_stalled: bool,
+    /// The number of reads of rows that were not resident.
+    disk_reads: u64,
     usage: DiskUsage,
     /// The bytes that each snapshot keeps on the disk.
     kept_bytes: u64,
@@ -278,6 +280,7 @@ impl SimBackends {
             rng: Rng::new(store.rng.next_u64()),
             flush_batches: store.flush_batches,
             is_stalled: false,
+            disk_reads: 0,
             usage: store.volume.as_ref().map(|volume| volume.usage).unwrap_or_default(),
             kept_bytes: 0,
             tables: store.volume.as_ref().map(|volume| Tables::new(volume.row_bytes)),
@@ -621,15 +624,34 @@ impl Drop for SimSnapshot {
     }
 }
 
+impl SimSnapshot {
+    /// Returns how often the snapshots of this generation have needed the disk.
+    pub(crate) fn disk_reads(&self) -> u64 {
+        lock(&self.rows).disk_reads
+    }
+
+    /// Each snapshot has another quarter of its rows only on the disk.
+    fn is_resident(&self, key: &[u8]) -> bool {
+        !(self.batch + key.iter().copied().map(u64::from).sum::<u64>()).is_multiple_of(4)
+    }
+}
+
 impl Rows for SimSnapshot {
     fn get(&self, key: &[u8]) -> Option<Blob> {
-        lock(&self.rows).rows.get(key).and_then(|versions| GenerationState::at(versions, self.batch).cloned())
+        let mut state = lock(&self.rows);
+        state.disk_reads += u64::from(!self.is_resident(key));
+        state.rows.get(key).and_then(|versions| GenerationState::at(versions, self.batch).cloned())
+    }
+
+    fn get_resident(&self, key: &[u8]) -> Option<Blob> {
+        self.is_resident(key).then(|| self.get(key))?
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], Blob) -> ControlFlow<()>) {
         if from >= to {
             return;
         }
+        lock(&self.rows).disk_reads += 1;
         let mut next = Bound::Included(Blob::copy(from));
         loop {
             // In portions, without the lock: `visit` may read from the same generation.

@@ -173,8 +173,8 @@ impl Process {
         self.applier.store()
     }
 
-    /// The watchers, for oracles.
-    pub(crate) fn hub(&self) -> &watch::WatchHub {
+    /// The watchers, for oracles, unless a read has borrowed them.
+    pub(crate) fn hub(&self) -> Option<&watch::WatchHub> {
         self.applier.hub()
     }
 

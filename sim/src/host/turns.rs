@@ -117,7 +117,9 @@ impl Host<'_> {
         }
         let (digest, applied) = (machine.backends.digest(), process.published().applied);
         self.env.trace.event(now, Kind::Backend, member, digest, &[], || format!("applied {applied}"));
-        process.hub().check_deep();
+        if let Some(hub) = process.hub() {
+            hub.check_deep();
+        }
         self.oracles.suspicions.tolerate(self.oracles.membership.check_published(
             member,
             applied,

@@ -84,9 +84,11 @@ pub(crate) fn check_applier(member: usize, process: &Process) -> Verdict {
         return Ok(());
     }
     let revisions = (published.view.revision(), published.view.compacted());
-    verdict(member, compare("the revisions of its watchers", process.hub().revisions(), revisions))?;
-    let wake = process.applier_deadline();
-    verdict(member, compare("the deadline of its applier", wake, wake.min(process.hub().deadline())))?;
+    if let Some(hub) = process.hub() {
+        verdict(member, compare("the revisions of its watchers", hub.revisions(), revisions))?;
+        let wake = process.applier_deadline();
+        verdict(member, compare("the deadline of its applier", wake, wake.min(hub.deadline())))?;
+    }
     let position = (published.applied, published.view.term());
     verdict(member, compare("the published state", (position, published.hash), (store.applied(), store.hash())))?;
     // A snapshot may have replaced the log since.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use quorate_core::replica::SnapshotId;
 use quorate_core::rows::Rows;
-use quorate_core::{Blob, JobId, Revision, watch};
+use quorate_core::{Blob, Instant, JobId, Revision, watch};
 
+use super::watch_queue::{Disk, WatchQueue};
 use super::{Input, Published};
 
 /// A read of a past state. [`HistoryRead::run`] executes it on any thread.
@@ -25,11 +26,19 @@ pub(super) enum Read<S> {
         keys: Box<watch::WatchedKeys>,
         published: Arc<Published<S>>,
     },
+    /// The steps of the lent watch hub.
+    Hub { hub: Box<watch::WatchHub>, queue: Box<WatchQueue<S>>, now: Instant, published: Arc<Published<S>> },
     /// The next chunk of a snapshot for a follower: about `bytes` bytes of rows, starting at key `from`.
     Chunk { snapshot: SnapshotId, rows: Arc<S>, from: Vec<u8>, bytes: usize },
 }
 
 impl<S: Rows> HistoryRead<S> {
+    /// Whether all watchers wait for this read. It should then not wait for other reads.
+    #[must_use]
+    pub fn holds_watch_hub(&self) -> bool {
+        matches!(self.0, Read::Hub { .. })
+    }
+
     /// Executes the read and returns the input to pass to the applier.
     #[must_use]
     pub fn run(self) -> Input {
@@ -44,6 +53,11 @@ impl<S: Rows> HistoryRead<S> {
                     ),
                 };
                 Input::EventsRead { result, unserved }
+            }
+            Read::Hub { mut hub, mut queue, now, published } => {
+                let mut outputs = Vec::new();
+                queue.run(&mut hub, now, &published, Disk::Allowed, &mut outputs);
+                Input::HubReturned(hub, outputs)
             }
             Read::Chunk { snapshot, rows, from, bytes } => {
                 let (chunk, next) = read_chunk(&*rows, &from, bytes);

@@ -35,11 +35,15 @@ impl<B: Backends> Applier<B> {
         let spare_bytes = limit_bytes.saturating_sub(self.peak_index_bytes).max(limit_bytes / SPARE_PART_MIN);
         self.spare_bytes = (spare_bytes < self.peak_index_bytes).then_some(spare_bytes);
         self.backend.set_spare_memory(self.spare_bytes);
-        self.hub.limit_revisions(RevisionLimits {
+    }
+
+    /// Returns the limits for the events of one revision.
+    pub(super) fn hub_limits(&self) -> RevisionLimits {
+        RevisionLimits {
             pass_bytes: self.cap(self.revision_limits.pass_bytes),
             response_bytes: self.cap(self.revision_limits.response_bytes),
             ..self.revision_limits
-        });
+        }
     }
 
     /// Returns the limits for the replies of the next batch.
@@ -88,6 +92,7 @@ impl<B: Backends> Applier<B> {
 
     /// Publishes the current state without its index. The next batch publishes the index again.
     pub(super) fn withdraw_index(&mut self, effects: &mut io::Effects<Snap<B>>) {
+        self.watch_queue.skip_batches();
         let state = publish(&self.store, self.backend.snapshot(), &self.sessions);
         self.published = Arc::new(Published { view: state.view.without_index(), ..state });
         effects.published = Some(Arc::clone(&self.published));

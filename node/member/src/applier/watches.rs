@@ -4,30 +4,44 @@ use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_core::request::KeyValue;
-use quorate_core::rows::Rows;
+use quorate_core::store::RevisionEvents;
 use quorate_core::store::io::Batch;
-use quorate_core::store::{Event, RevisionEvents};
-use quorate_core::{Instant, watch};
+use quorate_core::watch::{self, Changes, WatchHub};
+use quorate_core::{Instant, reach};
 
 use super::read::{HistoryRead, Read};
+use super::watch_queue::Disk;
 use super::{Applier, Input, Published, Snap, io};
 use crate::backend::Backends;
-
-struct PreviousIn<'a, S>(&'a Published<S>);
-
-impl<S: Rows> watch::Previous for PreviousIn<'_, S> {
-    fn previous(&self, event: &Event) -> Option<KeyValue> {
-        self.0.view.previous(&self.0.rows, event)
-    }
-}
 
 impl<B: Backends> Applier<B> {
     /// Limits the memory that a large revision takes while it is applied and sent to watchers.
     pub fn limit_revisions(&mut self, limits: watch::RevisionLimits) {
         self.delete_bytes_max = limits.small_bytes;
         self.revision_limits = limits;
-        self.hub.limit_revisions(limits);
+    }
+
+    /// Makes the watch hub reserve memory in `room` before it sends events. Call it before the first turn.
+    #[must_use]
+    pub fn limiting_watches(mut self, room: Arc<dyn watch::Room>) -> Self {
+        self.hub.as_mut().expect("no turn has lent the hub").limit_by(room);
+        self
+    }
+
+    /// Returns the watch hub, for invariant checks. It is `None` while a [`HistoryRead`] has borrowed it.
+    #[must_use]
+    pub fn hub(&self) -> Option<&WatchHub> {
+        self.hub.as_deref()
+    }
+
+    /// How many watchers there are.
+    #[must_use]
+    pub fn watchers(&self) -> watch::Counts {
+        self.hub().map(WatchHub::counts).or(self.lent_counts).unwrap_or_default()
+    }
+
+    pub(super) fn watch_deadline(&self) -> Instant {
+        self.hub().map_or(Instant::FAR, WatchHub::deadline)
     }
 
     /// Returns the counter in which the caller keeps the number of open v2 watches, because the hub does not serve those.
@@ -37,7 +51,7 @@ impl<B: Backends> Applier<B> {
     }
 
     pub(super) fn has_watchers(&self) -> bool {
-        self.hub.counts().watchers > 0 || self.v2_watches.load(Ordering::Relaxed) > 0
+        self.watchers().watchers > 0 || self.v2_watches.load(Ordering::Relaxed) > 0
     }
 
     /// Moves the events of `batch`, which has just been published, to the hub.
@@ -49,15 +63,17 @@ impl<B: Backends> Applier<B> {
                 None => listed.clone(),
             }));
         }
-        let (revision, compacted) = (batch.applied.revision, batch.applied.compacted);
         if batch.applied.is_restored || batch.is_bumped {
-            return self.watch(now, watch::Input::Restored { revision, compacted }, effects);
+            self.watch_queue.push_replaced(&self.published);
+        } else {
+            // A hub that is not lent takes the batch at once.
+            let bytes_max = if self.hub.is_some() { u64::MAX } else { self.config.watch.ring_bytes_max };
+            self.watch_queue.push_batch(Changes::take(batch), &self.published, bytes_max);
         }
-        self.hub.publish_large(now, batch, view, rows, &mut self.hub_outputs);
-        self.watch(now, watch::Input::Published { revision, compacted, events: take(&mut batch.events) }, effects);
+        self.serve_watchers(now, effects);
     }
 
-    /// Passes `input` to the hub. If it can share a catch-up pass with the `next` input, its outputs wait for that input.
+    /// Passes `input` to the hub. If it can share a catch-up pass with the `next` input, it waits for that input.
     pub(super) fn watch_before(
         &mut self,
         now: Instant,
@@ -65,21 +81,50 @@ impl<B: Backends> Applier<B> {
         next: Option<&Input>,
         effects: &mut io::Effects<Snap<B>>,
     ) {
-        if input.shares_pass() && matches!(next, Some(Input::Watch(next)) if next.shares_pass()) {
-            self.hub.step_without_pass(now, input, &PreviousIn(&self.published), &mut self.hub_outputs);
-        } else {
-            self.watch(now, input, effects);
+        let shares_pass = input.shares_pass() && matches!(next, Some(Input::Watch(next)) if next.shares_pass());
+        self.watch_queue.push_client(input);
+        if !shares_pass {
+            self.serve_watchers(now, effects);
         }
     }
 
-    pub(super) fn watch(&mut self, now: Instant, input: watch::Input, effects: &mut io::Effects<Snap<B>>) {
-        self.hub.step(now, input, &PreviousIn(&self.published), &mut self.hub_outputs);
+    /// Runs the hub on its queue, unless it is lent. Lends it at the first step that needs the disk.
+    pub(super) fn serve_watchers(&mut self, now: Instant, effects: &mut io::Effects<Snap<B>>) {
+        let Some(mut hub) = self.hub.take() else { return };
+        hub.limit_revisions(self.hub_limits());
+        let is_done = self.watch_queue.run(&mut hub, now, &self.published, Disk::Forbidden, &mut self.hub_outputs);
+        self.pass_on_outputs(&hub, effects);
+        if is_done {
+            self.hub = Some(hub);
+            return;
+        }
+        reach!(WatchHubLent);
+        self.lent_counts = Some(hub.counts());
+        let (queue, published) = (Box::new(take(&mut self.watch_queue)), Arc::clone(&self.published));
+        effects.history.push(HistoryRead(Read::Hub { hub, queue, now, published }));
+    }
+
+    /// Handles [`Input::HubReturned`].
+    pub(super) fn take_back_hub(
+        &mut self,
+        now: Instant,
+        hub: Box<WatchHub>,
+        outputs: Vec<watch::Output>,
+        effects: &mut io::Effects<Snap<B>>,
+    ) {
+        self.hub_outputs.extend(outputs);
+        self.pass_on_outputs(&hub, effects);
+        (self.hub, self.lent_counts) = (Some(hub), None);
+        self.serve_watchers(now, effects);
+    }
+
+    fn pass_on_outputs(&mut self, hub: &WatchHub, effects: &mut io::Effects<Snap<B>>) {
         for output in self.hub_outputs.drain(..) {
             match output {
                 watch::Output::Send(stream, response) => effects.watch.push((stream, response)),
                 watch::Output::ReadHistory { job, from, through, bytes_max, previous } => {
                     let published = Arc::clone(&self.published);
-                    let keys = Box::new(self.hub.history_keys());
+                    let keys = Box::new(hub.history_keys());
                     let read = Read::Events { job, from, through, bytes_max, previous, keys, published };
                     effects.history.push(HistoryRead(read));
                 }

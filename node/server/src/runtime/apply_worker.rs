@@ -67,6 +67,8 @@ pub(super) struct ApplyWorker {
     pub(super) resize: Resize,
     pub(super) read_side: Arc<ReadSide>,
     pub(super) history: Queue<HistoryRead<FjallSnapshot>>,
+    /// The reads that [hold the watch hub](HistoryRead::holds_watch_hub).
+    pub(super) watch_reads: Queue<HistoryRead<FjallSnapshot>>,
     pub(super) observer: Arc<dyn Observer>,
     pub(super) epoch: Instant,
     pub(super) inputs: VecDeque<applier::Input>,
@@ -177,8 +179,9 @@ impl Worker for ApplyWorker {
                 }
             }
         }
-        if !effects.history.is_empty() {
-            self.history.send_all(effects.history.drain(..));
+        for read in effects.history.drain(..) {
+            let queue = if read.holds_watch_hub() { &self.watch_reads } else { &self.history };
+            queue.send(read);
         }
         if let Some(job) = effects.verify.take() {
             let waiting = mem::take(&mut *read_side.verifying.lock().expect("no holder panics"));
@@ -232,5 +235,6 @@ impl Worker for ApplyWorker {
         self.read_side.streams.lock().expect("no holder panics").clear();
         self.retired.clear();
         self.history.close();
+        self.watch_reads.close();
     }
 }

@@ -1,4 +1,4 @@
-//! Compares an applier that has tiny limits for one revision with a store that has none.
+//! Compares an applier that has tiny limits for one revision with a store that has none, and with an applier without watchers.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -11,21 +11,27 @@ use quorate_core::rows::{MemRows, Rows as _};
 use quorate_core::store::{Event, RevisionEvents, Store};
 use quorate_core::watch::{self, Create, Response, RevisionLimits};
 use quorate_core::{Blob, Generation, Instant, LeaseId, Revision, StreamId, Ttl, replica};
-use quorate_member::applier::{Applier, Input, io};
+use quorate_member::applier::io::Effects;
+use quorate_member::applier::{Applier, HistoryRead, Input};
 
 use super::{OWN, applier_config, proposal};
 use crate::components::standalone::put;
 use crate::components::{Outcome, below};
-use crate::devices::backend::SimBackends;
+use crate::devices::backend::{SimBackends, SimSnapshot};
+use crate::plan::draw::one_of;
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
     let memory = 4_000 + rng.below(100_000);
     let budget = rng.below(memory / 3);
     let limits = RevisionLimits::for_memory(memory).with_budget(budget);
     let disk = SimBackends::new(rng.split(1), 1);
-    let mut applier = Applier::open(applier_config(rng), disk, Generation(1))?;
+    let mut config = applier_config(rng);
+    config.watch.ring_bytes_max = one_of(rng, &[0, 20_000, 1 << 20]);
+    let mut unwatched = Applier::open(config.clone(), SimBackends::new(rng.split(1), 1), Generation(1))?;
+    let mut applier = Applier::open(config, disk, Generation(1))?;
+    unwatched.limit_revisions(limits);
     applier.limit_revisions(limits);
-    let (mut rows, mut effects) = (MemRows::default(), io::Effects::collecting_changes());
+    let (mut rows, mut effects) = (MemRows::default(), Effects::collecting_changes());
     let (mut store, mut history, mut watchers) = (Store::load(OWN, &rows)?, Vec::new(), Vec::new());
     for stream in (0..20).map(StreamId) {
         let create = draw_watcher(store.view().revision(), rng);
@@ -37,22 +43,21 @@ pub(super) fn run(rng: &mut Rng) -> Outcome {
         history.extend(batch.events);
         let mut inputs =
             VecDeque::from([watch::Input::Open(stream), watch::Input::Create(stream, create)].map(Input::Watch));
-        inputs.push_back(Input::Apply(entries));
-        inputs.extend(effects.history.pop().map(|read| read.run()));
-        applier.run_inputs(Instant(0), &mut inputs, &mut effects)?;
+        inputs.push_back(Input::Apply(entries.clone()));
+        if rng.chance(2, 3) {
+            inputs.extend(effects.history.drain(..).map(HistoryRead::run));
+        }
+        let expected = disk_reads(&mut unwatched, [Input::Apply(entries)].into(), &mut Effects::collecting_changes())?;
+        same!("the applier's own reads beside watchers", disk_reads(&mut applier, inputs, &mut effects)?, expected);
         let report = effects.driver.pop();
         let is_same = matches!(&report, Some(replica::io::Input::Applied { applied, .. }) if *applied == batch.applied);
         require!(is_same, "the results or hashes differ: {report:?} instead of {:?}", batch.applied);
     }
     for turns in 0.. {
         require!(turns < 10_000, "the watchers never catch up");
-        applier.run_inputs(
-            Instant(0),
-            &mut effects.history.drain(..).map(|read| read.run()).collect(),
-            &mut effects,
-        )?;
-        applier.hub().check_deep();
-        if applier.watchers().lagging == 0 {
+        let inputs = effects.history.drain(..).map(HistoryRead::run).collect();
+        same!("the applier's own reads for watchers", disk_reads(&mut applier, inputs, &mut effects)?, 0);
+        if applier.hub().inspect(|hub| hub.check_deep()).is_some_and(|hub| hub.counts().lagging == 0) {
             break;
         }
     }
@@ -74,6 +79,17 @@ pub(super) fn run(rng: &mut Rng) -> Outcome {
         }
     }
     Ok(())
+}
+
+/// Runs a turn, and returns how often it has needed the disk.
+fn disk_reads(
+    applier: &mut Applier<SimBackends>,
+    mut inputs: VecDeque<Input>,
+    effects: &mut Effects<SimSnapshot>,
+) -> Outcome<u64> {
+    let before = applier.published().rows.disk_reads();
+    applier.run_inputs(Instant(0), &mut inputs, effects)?;
+    Ok(applier.published().rows.disk_reads() - before)
 }
 
 /// A watcher gets all its events up to the first revision that is too large for it, and is canceled exactly there.

@@ -8,7 +8,10 @@ use quorate_core::command::Command;
 use quorate_core::request::{KeyRange, KeyValue};
 use quorate_core::rng::Rng;
 use quorate_core::store::Event;
-use quorate_core::watch::{Config, Create, Input, Output, Previous, Response, Room, WatchHub};
+use quorate_core::watch::{
+    Config, Create, FOLLOW_UP_INTERVAL, FOLLOW_UP_TIME, FOLLOW_UP_WATCHERS_MAX, Input, Output, Previous, Response,
+    Room, WatchHub,
+};
 use quorate_core::{Instant, Revision, StreamId, WatchId};
 
 use crate::components::standalone::{Standalone, put};
@@ -78,6 +81,8 @@ struct Watcher {
     create: Create,
     next: i64,
     last_response: Instant,
+    /// The time until which the watcher may get follow-ups.
+    awaits_until: Instant,
 }
 
 /// A hub, and the client of its only stream.
@@ -93,6 +98,8 @@ struct Client<'a> {
     ended: BTreeSet<WatchId>,
     /// The history read in progress.
     read: Option<Output>,
+    /// The number of answered progress requests.
+    answers: u64,
     unread: u64,
     unread_max: u64,
     is_full: bool,
@@ -102,6 +109,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     check_compaction(&mut member, rng)?;
     check_postponement(&mut member, rng)?;
     check_starvation(&mut member, rng)?;
+    check_follow_ups(&mut member, rng)?;
     let limits = Limits { unread: UNIT * (4 + rng.below(30)), ring: EVENT * rng.below(8), pass: EVENT * rng.below(3) };
     let mut client = Client::new(&mut member, limits)?;
     let first = client.revision() + 1;
@@ -177,6 +185,39 @@ fn check_postponement(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     client.write("a", 1, false)
 }
 
+/// After a progress request, a cache hears of each new revision soon, but not too often, and only for a while.
+fn check_follow_ups(member: &mut Standalone, rng: &mut Rng) -> Outcome {
+    let mut client = Client::new(member, WITHOUT_RING)?;
+    let count = one_of(rng, &[2, FOLLOW_UP_WATCHERS_MAX, FOLLOW_UP_WATCHERS_MAX + 1]);
+    for number in 0..count {
+        client.step(Input::Create(STREAM, Create { progress_notify: number == 0, ..watch("a", 0) }))?;
+    }
+    client.step(Input::Progress(STREAM))?;
+    let is_cache = count <= FOLLOW_UP_WATCHERS_MAX;
+    let (nano, end) = (Duration::from_nanos(1), client.now + FOLLOW_UP_TIME);
+    let second = client.now + nano + FOLLOW_UP_INTERVAL;
+    for (now, key, is_notified) in [
+        (client.now + nano, Some("b"), true),
+        (client.now + FOLLOW_UP_INTERVAL, Some("b"), false),
+        (second, None, true),
+        (second + FOLLOW_UP_INTERVAL, None, false),
+        (end, Some("b"), false),
+    ] {
+        client.take(0)?;
+        if key.is_none() && is_cache {
+            same!("whether the hub wakes up for a follow-up", client.hub.deadline() == now, is_notified);
+        }
+        client.now = now;
+        match key {
+            Some(key) => client.write(key, 1, false)?,
+            None => client.step(Input::Wake)?,
+        }
+        let has_response = client.watchers[&WatchId(0)].last_response == now;
+        same!("whether there is a follow-up at {now:?}", has_response, is_notified && is_cache);
+    }
+    Ok(())
+}
+
 /// A watcher that is behind advances, although a busy watcher fills the stream whenever the client has read it.
 fn check_starvation(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     let mut client = Client::new(member, Limits { unread: UNIT, ring: 1 << 20, pass: 0 })?;
@@ -210,8 +251,9 @@ impl<'a> Client<'a> {
         let config =
             Config { progress_interval, stream_bytes_max, ring_bytes_max, history_bytes_max, seed: unread_max };
         let hub = WatchHub::new(config, member.model.revision(), member.model.compacted());
-        let (budget, now, keys, watchers, ended, read, unread, is_full) = Default::default();
-        let mut client = Self { member, hub, budget, now, keys, watchers, ended, read, unread, unread_max, is_full };
+        let (budget, now, keys, watchers, ended, read, answers, unread, is_full) = Default::default();
+        let mut client =
+            Self { member, hub, budget, now, keys, watchers, ended, read, answers, unread, unread_max, is_full };
         client.hub.limit_by(client.budget.clone());
         client.step(Input::Open(STREAM)).map(|()| client)
     }
@@ -267,7 +309,7 @@ impl<'a> Client<'a> {
             require!(steps < 5_000, "the hub never becomes idle");
             match self.read {
                 None if self.hub.deadline() > end => break,
-                None => self.now = self.hub.deadline(),
+                None => self.now = self.now.max(self.hub.deadline()),
                 Some(_) => {}
             }
             self.advance()?;
@@ -284,9 +326,9 @@ impl<'a> Client<'a> {
             same!("whether an idle watcher is notified", watcher.last_response > start, is_due);
             is_answered &= self.is_current(watcher);
         }
-        let before = self.unread;
+        let before = self.answers;
         self.step(Input::Progress(STREAM))?;
-        same!("whether a progress request is answered", self.unread > before, is_answered);
+        same!("whether a progress request is answered", self.answers > before, is_answered);
         Ok(())
     }
 
@@ -302,6 +344,9 @@ impl<'a> Client<'a> {
 
     fn step(&mut self, input: Input) -> Outcome {
         let (mut outputs, mut event_bytes) = (Vec::new(), 0);
+        if input == Input::Progress(STREAM) && self.watchers.len() <= FOLLOW_UP_WATCHERS_MAX {
+            self.watchers.values_mut().for_each(|watcher| watcher.awaits_until = self.now + FOLLOW_UP_TIME);
+        }
         self.hub.step(self.now, input.clone(), self.member, &mut outputs);
         self.hub.check_deep();
         for output in outputs {
@@ -324,11 +369,15 @@ impl<'a> Client<'a> {
     fn receive(&mut self, input: &Input, response: &Response) -> Outcome {
         let Some(id) = response.watch else {
             require!(self.watchers.values().all(|it| self.is_current(it)), "progress overtakes a watcher");
+            self.answers += 1;
             return Ok(());
         };
         if let (Input::Create(_, create), true) = (input, response.created) {
             let next = create.start.map_or(0, |start| start.0);
-            let twin = self.watchers.insert(id, Watcher { create: create.clone(), next, last_response: self.now });
+            let twin = self.watchers.insert(
+                id,
+                Watcher { create: create.clone(), next, last_response: self.now, awaits_until: Instant(0) },
+            );
             require!(twin.is_none(), "a watch ID is assigned twice");
             return Ok(());
         }
@@ -351,7 +400,9 @@ impl<'a> Client<'a> {
         } else {
             require!(self.is_current(&watcher), "progress overtakes the revisions {:?}", self.pending(&watcher));
             let (last, now) = (watcher.last_response, self.now);
-            require!(last + INTERVAL <= now, "progress comes at {now:?}, too soon after the response at {last:?}");
+            let is_due = last + INTERVAL <= now || now < watcher.awaits_until;
+            require!(is_due, "progress comes at {now:?}, too soon after the response at {last:?}");
+            require!(watcher.create.progress_notify, "progress comes although the watcher has not asked for it");
         }
         self.watchers.insert(id, Watcher { last_response: self.now, ..watcher });
         Ok(())

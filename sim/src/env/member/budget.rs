@@ -341,8 +341,9 @@ impl Process {
         if charged > budget.setup.bytes {
             return Some(format!("has charged {charged} bytes to a budget of {}", budget.setup.bytes));
         }
-        // A watcher that is behind may hold a share that it has not used yet.
-        let is_waiting = Arc::strong_count(&budget.waiting) > 1 || self.applier.watchers().lagging > 0;
+        // A watcher that is behind may hold a share that it has not used yet, and so may a hub that is lent.
+        let is_waiting =
+            Arc::strong_count(&budget.waiting) > 1 || self.applier.hub().is_none_or(|hub| hub.counts().lagging > 0);
         let of_streams = budget.streams.values().flat_map(|stream| &stream.unread).filter_map(|(_, it)| it.as_ref());
         let unread: u64 = budget.unread.iter().map(|it| &it.charge).chain(of_streams).map(Charge::bytes).sum();
         let charged = charged + budget.budget.usage(Lane::Parked).bytes;

@@ -12,6 +12,8 @@ pub(super) struct Stream {
     created: i64,
     /// Whether a watcher starts at a revision that does not exist yet, or may never have been created.
     waiting: bool,
+    /// Whether a watcher has `progress_notify`. After a progress request, it would get follow-ups that depend on timing.
+    notified: bool,
 }
 
 /// The maximum number of open streams.
@@ -28,13 +30,13 @@ impl Generator {
             self.next.push_back(Op::WatchOpen { stream: number, user: self.user, member: self.member });
             return;
         };
-        let (created, waiting) = (stream.created, stream.waiting);
+        let Stream { created, waiting, notified } = *stream;
         match self.below(10) {
             _ if created == 0 => self.create(number, invalid),
             _ if created >= WATCHERS => self.close(number),
             0 => self.close(number),
             1 | 2 => self.cancel(number, created, invalid),
-            3 if !waiting => self.progress(number),
+            3 if !waiting && !notified => self.progress(number),
             _ => self.create(number, invalid),
         }
     }
@@ -91,6 +93,7 @@ impl Generator {
         }
         let stream = self.streams.entry(number).or_default();
         stream.created += 1;
+        stream.notified |= create.progress_notify;
         stream.waiting |= create.start_revision > self.revision;
         self.send(number, RequestUnion::CreateRequest(create));
     }

@@ -14,6 +14,7 @@ use prost::Message as _;
 use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::Instant;
 use quorate_core::error::Error;
+use quorate_core::watch::POLLED_WATCH;
 
 use super::timers::Timer;
 use super::{
@@ -66,7 +67,16 @@ impl Range {
     /// The request that watches this range on a member.
     pub(super) fn request(&self, start_revision: i64) -> pb::WatchCreateRequest {
         let Self { key, end: range_end, prev_kv, .. } = self.clone();
-        pb::WatchCreateRequest { key, range_end, prev_kv, start_revision, progress_notify: true, ..Default::default() }
+        let (watch_id, progress_notify) = (POLLED_WATCH.0, true);
+        pb::WatchCreateRequest {
+            key,
+            range_end,
+            prev_kv,
+            start_revision,
+            watch_id,
+            progress_notify,
+            ..Default::default()
+        }
     }
 }
 
