@@ -1,5 +1,6 @@
 //! Simulates the requests of one kube-apiserver: guarded writes, shared leases for events, and watch caches.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use quorate_api::etcdserverpb::{
 };
 use quorate_cli::failure::Failure;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::objects::{Compaction, Kind};
@@ -26,7 +27,7 @@ const EVENT_TTL: i64 = 3600;
 /// For how many seconds, and for how many events, a lease is reused. (kube-apiserver: lease-reuse-duration-seconds)
 const LEASE_REUSE: u32 = 60;
 const LEASE_OBJECTS: u32 = 1000;
-/// How often a bookmark is requested while a consistent read waits for one. (kube-apiserver: progressRequestPeriod)
+/// The least time between two requests for a bookmark, which a waiting consistent read causes. (kube-apiserver: progressRequestPeriod)
 const BOOKMARK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A write of one object that is guarded by its mod revision.
@@ -103,6 +104,8 @@ pub(crate) struct ApiServer {
 struct Cache {
     revision: watch::Sender<i64>,
     requests: Requests,
+    /// The earliest time of the next request for a bookmark.
+    next_request: Cell<Instant>,
 }
 
 /// The lease that new events get.
@@ -125,7 +128,8 @@ impl ApiServer {
             let (requests, responses) = watch_kind(&connection, kind, revision).await?;
             connections.push(connection);
             streams.push((kind, responses));
-            caches.push(Cache { revision: watch::Sender::new(revision - 1), requests });
+            let next_request = Cell::new(Instant::now());
+            caches.push(Cache { revision: watch::Sender::new(revision - 1), requests, next_request });
         }
         let event_lease = Mutex::new(EventLease { id: 0, granted: Instant::now(), objects: LEASE_OBJECTS });
         Ok((Self { connections, caches, event_lease }, streams))
@@ -197,9 +201,13 @@ impl ApiServer {
         let revision = self.connection(kind).range(&request).await?.header.unwrap_or_default().revision;
         let cache = &self.caches[kind as usize];
         let mut cached = cache.revision.subscribe();
-        while timeout(BOOKMARK_INTERVAL, cached.wait_for(|cached| *cached >= revision)).await.is_err() {
-            let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-            cache.requests.send(&WatchRequest { request_union: Some(request) });
+        while timeout_at(cache.next_request.get(), cached.wait_for(|cached| *cached >= revision)).await.is_err() {
+            // Another waiting read may just have sent the request.
+            if Instant::now() >= cache.next_request.get() {
+                cache.next_request.set(Instant::now() + BOOKMARK_INTERVAL);
+                let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
+                cache.requests.send(&WatchRequest { request_union: Some(request) });
+            }
         }
         Ok(())
     }
