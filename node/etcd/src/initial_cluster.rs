@@ -4,21 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use quorate_core::{ClusterId, NodeId};
+pub use quorate_member::peer::flags::InitialMember;
 use quorate_member::service::cluster::{cluster_id, member_id};
 use quorate_member::url::{Address, Url};
 
 use crate::config_error::ConfigError;
-
-/// One member of the initial cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InitialMember {
-    /// The member ID, derived from the peer URLs and the cluster token.
-    pub id: NodeId,
-    /// The member's name in `--initial-cluster`.
-    pub name: String,
-    /// The member's peer URLs, sorted.
-    pub peer_urls: Vec<Url>,
-}
 
 /// The members of a new cluster, as seen by the local member.
 #[derive(Clone, Debug, PartialEq, Eq)]

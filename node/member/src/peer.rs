@@ -2,6 +2,7 @@
 //! a frame takes, what a member answers when it is asked, and how long members wait.
 
 pub mod applicant;
+pub mod flags;
 pub mod inquiry;
 pub mod link;
 pub mod place;

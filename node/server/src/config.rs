@@ -34,6 +34,7 @@ use quorate_core::replica::AutoCompaction;
 use quorate_core::{ClusterId, NodeId};
 use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::peer::applicant::Joined;
+pub use quorate_member::peer::flags::ClusterState;
 use quorate_member::url::Url;
 use quorate_member::wire::Limits;
 
@@ -61,15 +62,6 @@ type HoldsMember = fn(&Path, Option<&Path>) -> bool;
 
 /// Returns the IPv4 address of this machine's default route, if there is one.
 type DefaultHost = fn() -> Option<Ipv4Addr>;
-
-/// Whether a member without data bootstraps a new cluster or joins an existing one. (etcd: `--initial-cluster-state`)
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClusterState {
-    /// All members of `--initial-cluster` start without data.
-    New,
-    /// This member joins a running cluster.
-    Existing,
-}
 
 /// The type of token that users receive when they log in. (etcd: `--auth-token`)
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,6 +98,8 @@ pub struct MemberConfig {
     pub(crate) listen_peer_urls: Vec<Url>,
     /// The URLs that other members use to connect to this member.
     pub(crate) advertise_peer_urls: Vec<Url>,
+    /// Whether `--initial-advertise-peer-urls` has its default, in which `default_host` may have replaced the host.
+    pub(crate) has_default_peer_url: bool,
     /// This machine's address, if it was detected in order to advertise a `0.0.0.0` listener.
     pub(crate) default_host: Option<Ipv4Addr>,
     /// The members of `--initial-cluster`, sorted by ID. They include this member if the cluster is new.

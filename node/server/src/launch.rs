@@ -10,19 +10,17 @@ use axum::Router;
 use futures_util::FutureExt as _;
 use quorate_core::NodeId;
 use quorate_core::entry::Identity;
-use quorate_core::request::Member as MemberInfo;
 use quorate_etcd::adapter;
-use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::archive::FirstStart;
 use quorate_member::backend::BackendError;
 use quorate_member::boot::{BootError, Started};
 use quorate_member::lifecycle::Phase;
 use quorate_member::memory::Holdings;
+use quorate_member::peer::flags::Others;
 use quorate_member::peer::inquiry;
 use quorate_member::scrub::{Finding, Scrub};
 use quorate_member::service::{Settings, WallClock};
 use quorate_member::sizing::Sizing;
-use quorate_member::url::Url;
 use quorate_member::wire::Responder;
 use quorate_storage::conversion::ConversionError;
 use quorate_storage::datadir::{DataDir, DataDirError};
@@ -79,7 +77,6 @@ pub(crate) use check::check_config;
 use observer::Reporter;
 use open::{Opened, Recovered};
 use ports::Ports;
-use recover::Others;
 
 /// Why a member could not start.
 #[derive(Debug, thiserror::Error)]
@@ -569,18 +566,6 @@ async fn verify(server: &Server) -> Result<(), BackendError> {
     }
 }
 
-/// Returns the members listed in `--initial-cluster`.
-fn initial_members(config: &MemberConfig) -> Vec<MemberInfo> {
-    let info = |member: &InitialMember| MemberInfo {
-        id: member.id,
-        name: member.name.clone(),
-        peer_urls: texts(&member.peer_urls),
-        client_urls: vec![],
-        is_learner: false,
-    };
-    config.initial_cluster.iter().map(info).collect()
-}
-
 fn tokens(config: &MemberConfig) -> Result<Tokens, LaunchError> {
     Ok(match &config.auth_token {
         AuthToken::None => Tokens::None,
@@ -595,13 +580,9 @@ fn settings(config: &MemberConfig, responder: Responder) -> Settings {
         limits: config.limits,
         quota_bytes: config.quota_bytes,
         election_timeout: config.election_timeout,
-        initial_cluster: initial_members(config),
+        initial_cluster: config.start_flags().listed_members(),
         strict_reconfig_check: config.strict_reconfig_check,
         learners_max: config.learners_max,
         wall_clock: WallClock::System,
     }
-}
-
-fn texts(urls: &[Url]) -> Vec<String> {
-    urls.iter().map(Url::to_string).collect()
 }

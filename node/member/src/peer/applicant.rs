@@ -8,9 +8,10 @@
 //! - A peer that lags may report a member that has since been removed. IDs are never used again, so the cluster refuses that ID.
 
 use quorate_api::quorate::peer::v1 as pb;
-use quorate_core::{ClusterId, NodeId};
+use quorate_core::{ClusterId, Incarnation, NodeId};
 
 use super::inquiry;
+use crate::boot::{BootOptions, is_sound_quorum};
 use crate::url::Url;
 
 /// The membership that a running cluster reports to a starting member.
@@ -40,6 +41,22 @@ impl Joined {
             voters: inquiry::voters(answer),
             active_configs: inquiry::active_configs(answer),
         }
+    }
+
+    /// Returns the options with which a member without a log joins. They never let it discard an applied state, because one
+    /// peer's answer is not enough for that.
+    #[must_use]
+    pub fn boot_options(&self, incarnation: Incarnation) -> BootOptions {
+        let Self { cluster, member, .. } = *self;
+        BootOptions { cluster, member, voters: self.voters.clone(), incarnation, joins: true, active_configs: None }
+    }
+
+    /// Returns the options with which a member may give up its data, if the `sound` members, which have answered with an intact
+    /// log, are a majority of each active configuration.
+    #[must_use]
+    pub fn confirmed_options(&self, incarnation: Incarnation, sound: &[NodeId]) -> Option<BootOptions> {
+        let active_configs = self.active_configs.clone().filter(|configs| is_sound_quorum(configs, sound))?;
+        Some(BootOptions { active_configs: Some(active_configs), ..self.boot_options(incarnation) })
     }
 }
 

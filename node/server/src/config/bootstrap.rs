@@ -41,17 +41,14 @@ impl Bootstrap {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
         };
-        // The member's data or the running cluster then identifies the member, so the list may be outdated.
-        let is_established = has_data || state == ClusterState::Existing;
+        let is_established = state.is_established(has_data);
         let members = match is_established && !name.is_empty() {
             true => existing_members(&initial_cluster, &token)?,
             false => initial_members(&initial_cluster, &token)?,
         };
         let timeout = if is_established { names::RESTART_TIMEOUT } else { names::NEW_MEMBER_TIMEOUT };
-        let (member, state) = match names::own_member_blocking(&members, name, peer_urls, timeout) {
-            Err(_) if is_established => (None, ClusterState::Existing),
-            own => (Some(own?), state),
-        };
+        let own = names::own_member_blocking(&members, name, peer_urls, timeout);
+        let (member, state) = state.with_entry(has_data, own)?;
         Ok(Self { discovery, token, members, member, state })
     }
 }

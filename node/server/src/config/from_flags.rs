@@ -66,6 +66,7 @@ impl MemberConfig {
             listen_peer_urls: listening.peer_urls,
             advertise_client_urls: advertising.client_urls,
             advertise_peer_urls: advertising.peer_urls,
+            has_default_peer_url: !flags.differs_from_default("initial-advertise-peer-urls"),
             default_host: advertising.default_host,
             cluster: cluster_id(bootstrap.members.iter().map(|member| member.id)),
             initial_cluster: bootstrap.members,

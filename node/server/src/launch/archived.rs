@@ -35,7 +35,7 @@ pub(super) async fn check(
     let (is_alone, own) = (config.initial_cluster.len() == 1, (config.cluster, member));
     let is_running = async || match is_alone {
         true => ports::is_dialed(config, LISTEN_TIME).await,
-        false => Ok(join::active_configs(&config.initial_cluster, &config.name, own, connector).await.is_ok()),
+        false => Ok(join::active_configs(config.start_flags(), own, connector).await.is_ok()),
     };
     let (deadline, mut pause) = (Instant::now() + READ_TIMEOUT, PAUSE_MIN);
     loop {

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use quorate_etcd::config_error::ConfigError;
 use quorate_etcd::initial_cluster::{InitialCluster, initial_members};
+use quorate_member::peer::flags::StartFlags;
 use quorate_member::service::cluster::cluster_id;
 use quorate_storage::datadir::{has_log, holds_log, is_etcd};
 use tracing::info;
@@ -14,7 +15,6 @@ use super::route::default_host;
 use crate::config::{CommandLine, MemberConfig};
 use crate::peer::discovery::srv::{self, SrvError};
 use crate::peer::discovery::{Discovery, RegistryError};
-use crate::peer::join::Applicant;
 use crate::peer::names;
 
 impl CommandLine {
@@ -38,10 +38,18 @@ impl CommandLine {
 }
 
 impl MemberConfig {
-    /// Returns the flags that identify this member to a running cluster.
-    pub(crate) fn applicant(&self) -> Applicant<'_> {
-        let Self { name, advertise_peer_urls, initial_cluster, member, .. } = self;
-        Applicant { name, advertise_peer_urls, initial_cluster, member: *member }
+    /// Returns the flags that identify this member and its cluster.
+    pub(crate) fn start_flags(&self) -> StartFlags<'_> {
+        StartFlags {
+            name: &self.name,
+            advertise_peer_urls: &self.advertise_peer_urls,
+            has_default_url: self.has_default_peer_url,
+            initial_cluster: &self.initial_cluster,
+            member: self.member,
+            cluster: self.cluster,
+            state: self.state,
+            forces_new_cluster: self.forces_new_cluster,
+        }
     }
 
     /// Returns whether the data directory already contains a member.

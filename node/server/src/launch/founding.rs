@@ -31,7 +31,7 @@ pub(super) async fn check(config: &MemberConfig, connector: &Connector) -> Resul
     if let Err(refusal) = misplaced::check_surroundings(path, member) {
         // The data may have been moved aside on purpose, so that the running cluster rebuilds this member.
         let own = (config.cluster, member);
-        join::active_configs(&config.initial_cluster, &config.name, own, connector).await.map_err(|_| refusal)?;
+        join::active_configs(config.start_flags(), own, connector).await.map_err(|_| refusal)?;
     }
     if is_listed_by_etcd(config, connector).await {
         misplaced::remember_cluster(path)?;
@@ -41,10 +41,10 @@ pub(super) async fn check(config: &MemberConfig, connector: &Connector) -> Resul
 
 /// Returns the running cluster that a member without data joins, although its flags describe a new cluster.
 pub(super) async fn running_cluster(config: &MemberConfig, connector: &Connector) -> Option<Joined> {
-    if config.state != ClusterState::New || config.forces_new_cluster || config.is_initialized() {
+    if !config.start_flags().seeks_running_cluster(config.is_initialized()) {
         return None;
     }
-    let joined = join::running_cluster(config.applicant(), connector).await?;
+    let joined = join::running_cluster(config.start_flags(), connector).await?;
     info!(cluster_id = format!("{:x}", joined.cluster.0), "the cluster is already running, so this member joins it");
     Some(joined)
 }
@@ -52,10 +52,8 @@ pub(super) async fn running_cluster(config: &MemberConfig, connector: &Connector
 /// Returns whether another initial member belongs to an etcd cluster that has a record of this member.
 async fn is_listed_by_etcd(config: &MemberConfig, connector: &Connector) -> bool {
     let surveyor = Surveyor::new(connector, TIMEOUT);
-    let others = config.initial_cluster.iter().filter(|other| other.name != config.name);
     // Each URL is asked separately, because the answer of another empty member would end a common survey.
-    let surveys =
-        others.flat_map(|other| &other.peer_urls).map(async |url| surveyor.witnesses(&[url.clone()].into()).await);
+    let surveys = config.start_flags().other_urls().map(async |url| surveyor.witnesses(&[url.clone()].into()).await);
     let mut records = join_all(surveys).await.into_iter().flatten().flat_map(|witness| witness.members);
     records.any(|record| config.advertise_peer_urls.iter().any(|url| has_url(&record, url)))
 }

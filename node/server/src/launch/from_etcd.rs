@@ -180,7 +180,7 @@ pub(super) async fn find_record(config: &MemberConfig, connector: &Connector) ->
     let (mut found, mut refusal) = (None, None);
     // A witness may lag. It then lacks the record, or still has the one of a removed member with the same URLs.
     for witness in &witnesses {
-        match join::match_records(witness.cluster, &witness.members, config.applicant()).await {
+        match join::match_records(witness.cluster, &witness.members, config.start_flags()).await {
             Ok(joined) => {
                 let mut records = witnesses.iter().flat_map(|witness| &witness.members);
                 if !records.any(|record| record.id == joined.member && !record.name.is_empty()) {

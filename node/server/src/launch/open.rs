@@ -5,7 +5,8 @@ use std::time::Instant;
 
 use quorate_core::raft::Raft;
 use quorate_etcd::initial_cluster::InitialCluster;
-use quorate_member::boot::{BootError, BootResult, Started};
+use quorate_member::boot::{BootError, Started};
+use quorate_member::peer::flags::Others;
 use quorate_member::url::Url;
 use quorate_member::wal;
 use quorate_storage::datadir::DataDir;
@@ -15,7 +16,7 @@ use quorate_storage::{conversion, histories, offline};
 use quorate_tls::Connector;
 use tracing::warn;
 
-use super::recover::{Others, recover};
+use super::recover::recover;
 use super::{LaunchError, from_etcd};
 use crate::config::{ClusterState, MemberConfig};
 
@@ -82,7 +83,7 @@ async fn open(configured: &MemberConfig, connector: &Connector, is_excluded: boo
     let restored = restored_config(configured, &data_dir)?;
     let config = restored.as_ref().unwrap_or(configured);
     // A member that needs help prefers the members in its flags, because the cluster may have changed since the restore.
-    let has_others = configured.initial_cluster.iter().any(|other| other.name != configured.name);
+    let has_others = configured.start_flags().other_urls().next().is_some();
     let helpers = if has_others { configured } else { config };
     let epoch = Instant::now();
     let (started, mut others) = match recover(config, helpers, &data_dir, connector, is_excluded).await {
@@ -93,14 +94,9 @@ async fn open(configured: &MemberConfig, connector: &Connector, is_excluded: boo
         recovered => recovered?,
     };
     data_dir.mark_alone(is_alone(started.replica.raft()));
-    let raft = started.replica.raft();
-    if started.result == BootResult::Opened && raft.identity().cluster != config.cluster {
-        // The IDs in the flags follow from the URLs, so a member at a new URL has an ID there that the cluster never had.
-        others.retain(|(id, _)| raft.status().config.members().any(|(member, _)| member == *id));
-    }
+    others.retain(|(id, _)| config.start_flags().dials(*id, &started.result, started.replica.raft()));
     others.extend(etcd_peers);
-    let helpers = helpers.initial_cluster.iter().filter(|other| other.name != config.name);
-    let helper_urls = helpers.flat_map(|other| other.peer_urls.clone()).collect();
+    let helper_urls = helpers.start_flags().other_urls().cloned().collect();
     Ok(Opened { data_dir, started, restored, others, helper_urls, epoch })
 }
 

@@ -1,5 +1,5 @@
 //! Recovers a member at startup from its flags, its data directory and, if necessary, the other members. The decisions
-//! are made in [`quorate_member::boot`].
+//! are made in [`quorate_member::boot`] and [`quorate_member::peer::flags`].
 
 use std::io;
 use std::time::Duration;
@@ -8,14 +8,13 @@ use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::format::wal::Damage;
 use quorate_core::request::Member as MemberInfo;
 use quorate_core::{BootId, Incarnation, Instant, LogIndex, NodeId, raft, replica, watch};
-use quorate_etcd::initial_cluster::InitialMember;
 use quorate_member::boot::{
     self, BootError, BootOptions, BootResult, BumpOptions, Conflict, StartEvent, StartOptions, Started,
 };
 use quorate_member::lifecycle::admission_timeout;
 use quorate_member::peer::applicant::Joined;
+use quorate_member::peer::flags::{Others, Source, has_quorum_without, texts};
 use quorate_member::sizing::Sizes;
-use quorate_member::url::Url;
 use quorate_member::{applier, wal};
 use quorate_storage::datadir::DataDir;
 use quorate_storage::file_disk::FileDisk;
@@ -27,12 +26,9 @@ use quorate_system::memory::Memory;
 use quorate_tls::Connector;
 use tracing::{info, warn};
 
-use super::{LaunchError, initial_members, texts};
+use super::LaunchError;
 use crate::config::{ClusterState, MemberConfig, sizes};
 use crate::peer::join;
-
-/// Fills the ID in the start options if the flags do not determine it. The member then uses the ID in its log.
-const ID_FROM_LOG: NodeId = NodeId(0);
 
 /// How long a member waits for a quorum of the others, which may also be starting.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
@@ -40,9 +36,6 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
 const DAMAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a forced start waits for answers from the other members, which should all be stopped.
 const FORCE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The IDs and peer URLs of the other members.
-pub(super) type Others = Vec<(NodeId, Vec<Url>)>;
 
 /// Starts the member from its data directory. If that fails and the member may only be rebuilt with confirmation from
 /// the other members, asks them and tries again.
@@ -84,15 +77,18 @@ pub(super) async fn recover(
     let mut answer = ask_quorum(helpers, data_dir, connector, QUORUM_TIMEOUT).await;
     if answer.is_err() && matches!(reason, BootError::Damage(_)) {
         // This reads all the data, so the members in the flags are asked first.
-        let helpers = with_recorded_members(helpers, data_dir);
-        let may_have_quorum = match ask_active_configs(&helpers, data_dir, connector).await.and_then(from_cluster) {
-            Ok((boot, _)) => boot.is_restorable(boot.member) != Some(false),
+        let initial_cluster = helpers.start_flags().with_recorded(salvage_members(data_dir));
+        let helpers = MemberConfig { initial_cluster, ..helpers.clone() };
+        let may_have_quorum = match ask_active_configs(&helpers, data_dir, connector).await {
+            Ok(Joined { member, active_configs, .. }) => {
+                BootOptions { active_configs, ..options.boot.clone() }.is_restorable(member) != Some(false)
+            }
             Err(_) => helpers.initial_cluster.len() > 2,
         };
         let timeout = if may_have_quorum { DAMAGE_TIMEOUT } else { Duration::ZERO };
         answer = ask_quorum(&helpers, data_dir, connector, timeout).await;
     }
-    let others = match answer.and_then(from_cluster) {
+    let others = match answer {
         Ok((boot, others)) => {
             options.boot = boot;
             others
@@ -106,20 +102,16 @@ pub(super) async fn recover(
 }
 
 /// Refuses `--force-new-cluster` while the other members run without this one. That also catches a flag left over from a
-/// recovery under an earlier release, which has not marked it as spent. A copy with other peer URLs may be forced, because the
-/// members never contact it.
+/// recovery under an earlier release, which has not marked it as spent.
 async fn check_quorum_is_lost(
     config: &MemberConfig,
     data_dir: &DataDir,
     connector: &Connector,
 ) -> Result<(), LaunchError> {
-    let (members, own_urls) = (salvage_members(data_dir), texts(&config.advertise_peer_urls));
-    match members.iter().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url))) {
-        Some(own) if join::has_quorum_without(own.id, &members, connector, FORCE_CHECK_TIMEOUT).await => {
-            Err(LaunchError::QuorumNotLost)
-        }
-        _ => Ok(()),
-    }
+    let members = salvage_members(data_dir);
+    let Some(own) = config.start_flags().forced_member(&members) else { return Ok(()) };
+    let answers = join::ask_others(own, &members, connector, FORCE_CHECK_TIMEOUT).await;
+    if has_quorum_without(own, &answers) { Err(LaunchError::QuorumNotLost) } else { Ok(()) }
 }
 
 fn log(event: StartEvent) {
@@ -181,36 +173,19 @@ async fn configured(
     data_dir: &DataDir,
     connector: &Connector,
 ) -> Result<(BootOptions, Others), LaunchError> {
-    let joins = config.state == ClusterState::Existing;
-    if joins && !wal::exists(&mut data_dir.wal()?)? {
-        return match ask_identity(config, connector).await {
+    let (running, incarnation) = (config.running.clone(), Incarnation(random()?));
+    match config.start_flags().source(&mut &*data_dir, running, config.rejoins, incarnation)? {
+        Source::Peers => match ask_identity(config, connector).await {
             Ok(joined) => join_without_log(config, joined, connector).await,
             Err(error) if data_dir.inventory()?.generations.is_empty() => Err(error),
             Err(error) => {
                 warn!(error = error.to_string(), "the other members did not confirm that this member can be rebuilt");
                 Err(data_dir.refusal(&Conflict::LogMissing.into()).into())
             }
-        };
+        },
+        Source::Running(joined) => join_without_log(config, joined, connector).await,
+        Source::Flags(boot, others) => Ok((boot, others)),
     }
-    // Traces of a lost log need the stricter checks of a member that does not join.
-    if let Some(joined) = &config.running
-        && !data_dir.inventory()?.implies_log(false)
-    {
-        return join_without_log(config, joined.clone(), connector).await;
-    }
-    // The ID of a member that has joined comes from its log, because the flags do not determine it.
-    let initial: &[InitialMember] = if joins { &[] } else { &config.initial_cluster };
-    let others = initial.iter().filter(|it| Some(it.id) != config.member && !config.forces_new_cluster);
-    let others = others.map(|it| (it.id, it.peer_urls.clone())).collect();
-    let boot = BootOptions {
-        cluster: config.cluster,
-        member: config.member.unwrap_or(ID_FROM_LOG),
-        voters: initial.iter().map(|member| member.id).collect(),
-        incarnation: Incarnation(random()?),
-        joins: joins || (config.rejoins && !data_dir.inventory()?.implies_log(false)),
-        active_configs: None,
-    };
-    Ok((boot, others))
 }
 
 /// Returns the options with which a member without a log joins. If the cluster's store needs a larger disk, the member only
@@ -224,13 +199,12 @@ async fn join_without_log(
     if let Some(shortage) = Room::at(&config.data_dir, config.wal_dir.as_deref()).shortage(store_bytes) {
         warn!(error = shortage.to_string(), "the disk is too small for the cluster that this member joins");
     }
-    // One member's answer is not enough to discard an applied state. See `ask_quorum`.
-    from_cluster(Joined { active_configs: None, ..joined })
+    Ok((joined.boot_options(Incarnation(random()?)), joined.others))
 }
 
 /// Asks the running cluster which of its members this one is.
 async fn ask_identity(config: &MemberConfig, connector: &Connector) -> Result<Joined, LaunchError> {
-    join::join(config.applicant(), connector).await.map_err(LaunchError::Join)
+    join::join(config.start_flags(), connector).await.map_err(LaunchError::Join)
 }
 
 /// Asks the running cluster for its active configurations, for a member whose log or applied state cannot be used. The
@@ -248,20 +222,7 @@ async fn ask_active_configs(
             (answer, _) => return answer,
         },
     };
-    join::active_configs(&config.initial_cluster, &config.name, own, connector).await.map_err(LaunchError::Join)
-}
-
-/// Returns `config` with the members that only the data lists, because the flags may date from the first start.
-fn with_recorded_members(config: &MemberConfig, data_dir: &DataDir) -> MemberConfig {
-    let mut config = config.clone();
-    for MemberInfo { id, name, mut peer_urls, .. } in salvage_members(data_dir) {
-        peer_urls.sort();
-        if config.initial_cluster.iter().all(|known| known.name != name && texts(&known.peer_urls) != peer_urls) {
-            let peer_urls = peer_urls.iter().filter_map(|url| url.parse().ok()).collect();
-            config.initial_cluster.push(InitialMember { id, name, peer_urls });
-        }
-    }
-    config
+    join::active_configs(config.start_flags(), own, connector).await.map_err(LaunchError::Join)
 }
 
 /// Asks for the active configurations until a quorum of the other members answers, for a member that would have to give
@@ -272,15 +233,20 @@ async fn ask_quorum(
     data_dir: &DataDir,
     connector: &Connector,
     timeout: Duration,
-) -> Result<Joined, LaunchError> {
+) -> Result<(BootOptions, Others), LaunchError> {
     const PAUSE_MAX: Duration = Duration::from_secs(2);
     let mut pause = Duration::from_millis(250);
     let deadline = std::time::Instant::now() + timeout;
-    let has_others = config.initial_cluster.iter().any(|member| member.name != config.name);
+    let has_others = config.start_flags().other_urls().next().is_some();
     loop {
         let error = match ask_active_configs(config, data_dir, connector).await {
-            Ok(joined) if join::has_quorum_of_others(&joined, connector).await => return Ok(joined),
-            Ok(_) => LaunchError::Join("the running members with intact logs do not form a quorum".to_owned()),
+            Ok(joined) => {
+                let sound = join::sound_members(&joined, connector).await;
+                if let Some(boot) = joined.confirmed_options(Incarnation(random()?), &sound) {
+                    return Ok((boot, joined.others));
+                }
+                LaunchError::Join("the running members with intact logs do not form a quorum".to_owned())
+            }
             Err(error) => error,
         };
         if !has_others || std::time::Instant::now() >= deadline {
@@ -289,12 +255,6 @@ async fn ask_quorum(
         tokio::time::sleep(pause.min(deadline.saturating_duration_since(std::time::Instant::now()))).await;
         pause = PAUSE_MAX.min(2 * pause);
     }
-}
-
-fn from_cluster(joined: Joined) -> Result<(BootOptions, Others), LaunchError> {
-    let Joined { cluster, member, others, voters, active_configs } = joined;
-    let incarnation = Incarnation(random()?);
-    Ok((BootOptions { cluster, member, voters, incarnation, joins: true, active_configs }, others))
 }
 
 fn random() -> io::Result<u64> {
@@ -370,13 +330,13 @@ fn replica_config(
         auto_compaction: config.auto_compaction,
         quota_bytes: config.quota_bytes,
         publish: Some(MemberInfo {
-            id: config.member.unwrap_or(ID_FROM_LOG),
+            id: config.start_flags().presumed_id(),
             name: config.name.clone(),
             peer_urls: texts(&config.advertise_peer_urls),
             client_urls: texts(&config.advertise_client_urls),
             is_learner: false,
         }),
-        initial_members: if config.state == ClusterState::New { initial_members(config) } else { vec![] },
+        initial_members: config.start_flags().founders(),
         leader_priority: config.leader_priority,
         snapshot_window_bytes: sizes.snapshot_window_bytes,
         elects_early: true,

@@ -10,9 +10,8 @@ use quorate_api::quorate::peer::v1 as pb;
 use quorate_api::quorate::peer::v1::peer_client::PeerClient;
 use quorate_core::request::Member;
 use quorate_core::{ClusterId, NodeId};
-use quorate_etcd::initial_cluster::InitialMember;
-use quorate_member::boot::is_sound_quorum;
-use quorate_member::peer::applicant::{self, Found, Joined, Mismatch, peer_urls};
+use quorate_member::peer::applicant::{Found, Joined, Mismatch, peer_urls};
+use quorate_member::peer::flags::{StartFlags, Survey};
 use quorate_member::peer::inquiry;
 use quorate_member::url::Url;
 use quorate_tls::Connector;
@@ -28,16 +27,6 @@ const STORE_BYTES: &str = "quorate-store-bytes";
 const LATE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member of a new cluster waits for a peer that runs already. A machine that is down delays the start by it.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The flags with which a member without a log finds its place in a running cluster.
-#[derive(Clone, Copy)]
-pub(crate) struct Applicant<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) advertise_peer_urls: &'a [Url],
-    pub(crate) initial_cluster: &'a [InitialMember],
-    /// The member's ID in `initial_cluster`, if that lists its name with its peer URLs.
-    pub(crate) member: Option<NodeId>,
-}
 
 /// Why the other members did not provide a usable answer.
 #[derive(Debug, thiserror::Error)]
@@ -60,18 +49,17 @@ pub(crate) enum JoinError {
 ///
 /// # Errors
 /// No peer answers, or the answers do not identify this member.
-pub(crate) async fn join(applicant: Applicant<'_>, connector: &Connector) -> Result<Joined, String> {
-    let (answers, failures) = ask_peers(applicant, connector, None).await;
+pub(crate) async fn join(flags: StartFlags<'_>, connector: &Connector) -> Result<Joined, String> {
+    let (answers, failures) = ask_peers(flags, connector, None).await;
     failures.iter().for_each(|(url, error)| log_failure(url, error));
-    identify(&answers, applicant, NEW_MEMBER_TIMEOUT).await.map(Found::joined).map_err(|error| error.to_string())
+    identify(&answers, flags, NEW_MEMBER_TIMEOUT).await.map(Found::joined).map_err(|error| error.to_string())
 }
 
 /// Returns the running cluster that this member must join, although its flags describe a new cluster.
-pub(crate) async fn running_cluster(applicant: Applicant<'_>, connector: &Connector) -> Option<Joined> {
-    let (answers, _) = ask_peers(applicant, connector, Some(Instant::now() + FIRST_START_TIMEOUT)).await;
-    let found = identify(&answers, applicant, FIRST_START_TIMEOUT).await.ok()?;
-    let initial = Vec::from_iter(applicant.initial_cluster.iter().map(|member| member.id));
-    found.overrides_new_cluster(&initial).then(|| found.joined())
+pub(crate) async fn running_cluster(flags: StartFlags<'_>, connector: &Connector) -> Option<Joined> {
+    let (answers, _) = ask_peers(flags, connector, Some(Instant::now() + FIRST_START_TIMEOUT)).await;
+    let found = identify(&answers, flags, FIRST_START_TIMEOUT).await.ok()?;
+    flags.running_cluster(found)
 }
 
 /// Asks the other members in turn for the active configurations, for a member that already knows its own ID.
@@ -79,13 +67,12 @@ pub(crate) async fn running_cluster(applicant: Applicant<'_>, connector: &Connec
 /// # Errors
 /// Fails if no member of this cluster answers with its active configurations.
 pub async fn active_configs(
-    initial: &[InitialMember],
-    name: &str,
+    flags: StartFlags<'_>,
     (cluster, member): (ClusterId, NodeId),
     connector: &Connector,
 ) -> Result<Joined, String> {
     let mut error = JoinError::NoAnswer;
-    for url in initial.iter().filter(|member| member.name != name).flat_map(|member| &member.peer_urls) {
+    for url in flags.other_urls() {
         match ask(url, None, connector).await {
             Ok(answer) if inquiry::is_sound(&answer, cluster) => return Ok(Joined::new(&answer, member)),
             Ok(answer) if answer.cluster_id == cluster.0 => error = JoinError::NoActiveConfigs,
@@ -96,8 +83,8 @@ pub async fn active_configs(
     Err(error.to_string())
 }
 
-/// Returns whether the other members that answer with an intact log form a majority of each active configuration.
-pub(crate) async fn has_quorum_of_others(joined: &Joined, connector: &Connector) -> bool {
+/// Returns the other members that answer with an intact log.
+pub(crate) async fn sound_members(joined: &Joined, connector: &Connector) -> Vec<NodeId> {
     let mut sound = Vec::new();
     for (id, urls) in &joined.others {
         for url in urls {
@@ -108,41 +95,37 @@ pub(crate) async fn has_quorum_of_others(joined: &Joined, connector: &Connector)
             }
         }
     }
-    joined.active_configs.as_ref().is_some_and(|configs| is_sound_quorum(configs, &sound))
+    sound
 }
 
-/// Returns whether those of `members` that answer within `timeout` count `own` as a voter, and form a quorum without it.
-pub(crate) async fn has_quorum_without(
+/// Asks the `members` other than `own` for their active configurations. Returns the answers that arrive within `timeout`.
+pub(crate) async fn ask_others(
     own: NodeId,
     members: &[Member],
     connector: &Connector,
     timeout: Duration,
-) -> bool {
+) -> Vec<(NodeId, pb::MembersResponse)> {
     let others = members.iter().filter(|member| member.id != own);
     let urls = others.flat_map(|member| member.peer_urls.iter().map(|url| (member.id, url)));
     let answers = urls.map(|(id, url)| async move {
         let url: Url = url.parse().ok()?;
         let answer = tokio::time::timeout(timeout, ask(&url, Some(inquiry::NO_INCARNATION), connector)).await;
-        let configs = inquiry::active_configs(&answer.ok()?.ok()?)?;
-        configs.iter().any(|voters| voters.contains(&own)).then_some((id, configs))
+        Some((id, answer.ok()?.ok()?))
     });
-    let (running, reports): (Vec<_>, Vec<_>) = join_all(answers).await.into_iter().flatten().unzip();
-    reports.iter().any(|configs| is_sound_quorum(configs, &running))
+    join_all(answers).await.into_iter().flatten().collect()
 }
 
 /// Asks the peers in `--initial-cluster` in parallel, and also the members that their answers list. Returns the answers and
 /// the failures that have arrived by `deadline`, or within [`LATE_ANSWER_TIMEOUT`] of the first answer.
 async fn ask_peers(
-    applicant: Applicant<'_>,
+    flags: StartFlags<'_>,
     connector: &Connector,
     mut deadline: Option<Instant>,
 ) -> (Vec<pb::MembersResponse>, Vec<(Url, JoinError)>) {
     let (mut answers, mut failures, mut pending) = (Vec::new(), Vec::new(), FuturesUnordered::new());
-    let mut asked: BTreeSet<Url> = own_urls(applicant).into_iter().flatten().cloned().collect();
-    let others = applicant.initial_cluster.iter().filter(|member| member.name != applicant.name);
-    let mut urls: Vec<Url> = others.flat_map(|member| member.peer_urls.clone()).collect();
+    let mut survey = Survey::new(flags);
     loop {
-        for url in urls.drain(..).filter(|url| asked.insert(url.clone())) {
+        for url in survey.take_urls() {
             pending.push(async move { ask(&url, None, connector).await.map_err(|error| (url.clone(), error)) });
         }
         let next = match deadline {
@@ -152,7 +135,7 @@ async fn ask_peers(
         match next {
             Some(Ok(answer)) => {
                 deadline.get_or_insert(Instant::now() + LATE_ANSWER_TIMEOUT);
-                urls.extend(answer.members.iter().flat_map(peer_urls));
+                survey.answered(&answer);
                 answers.push(answer);
             }
             Some(Err(failure)) => failures.push(failure),
@@ -226,46 +209,32 @@ async fn ask_with_metadata(
 pub(crate) async fn match_records(
     cluster: ClusterId,
     members: &[Member],
-    applicant: Applicant<'_>,
+    flags: StartFlags<'_>,
 ) -> Result<Joined, JoinError> {
     let members = members.iter().map(inquiry::record).collect();
     let answer = pb::MembersResponse { cluster_id: cluster.0, members, ..pb::MembersResponse::default() };
-    identify(&[answer], applicant, NEW_MEMBER_TIMEOUT).await.map(Found::joined)
+    identify(&[answer], flags, NEW_MEMBER_TIMEOUT).await.map(Found::joined)
 }
 
 /// Finds this member's record in `answers`. A host name matches the addresses that it resolves to within `timeout`.
-///
-/// Differs from etcd, which also requires that `--initial-cluster` lists exactly the other members.
 async fn identify<'a>(
     answers: &'a [pb::MembersResponse],
-    applicant: Applicant<'_>,
+    flags: StartFlags<'_>,
     timeout: Duration,
 ) -> Result<Found<'a>, JoinError> {
     let first = answers.first().ok_or(JoinError::NoAnswer)?;
-    // A member may change its name if `--initial-cluster` confirms that the name belongs to its URLs.
-    let name = applicant.member.is_none().then_some(applicant.name);
-    let find = |addresses: &Resolved| {
-        applicant::find(answers, name, |record| {
-            own_urls(applicant).iter().any(|own| addresses.are_equal(own, &peer_urls(record)))
-        })
-    };
+    let find = |addresses: &Resolved| flags.identify(answers, |own, theirs| addresses.are_equal(own, theirs));
     // Exact matches come first, because they need no DNS, and several names may resolve to the same address.
     let mut found = find(&Resolved::default());
     if found == Err(Mismatch::NotAMember) {
         let theirs: BTreeSet<Url> = answers.iter().flat_map(|answer| &answer.members).flat_map(peer_urls).collect();
-        found = find(&Resolved::differences(applicant.advertise_peer_urls, &Vec::from_iter(theirs), timeout).await);
+        found = find(&Resolved::differences(flags.advertise_peer_urls, &Vec::from_iter(theirs), timeout).await);
     }
     found.map_err(|why| {
-        let urls = Vec::from_iter(applicant.advertise_peer_urls.iter().map(Url::to_string)).join(",");
+        let urls = Vec::from_iter(flags.advertise_peer_urls.iter().map(Url::to_string)).join(",");
         let members = first.members.iter().flat_map(|it| it.peer_urls.iter().map(|url| format!("{}={url}", it.name)));
         JoinError::Mismatch { urls, why, members: Vec::from_iter(members).join(",") }
     })
-}
-
-/// Returns the advertised peer URLs, and their spelling in `--initial-cluster` if that has the same addresses.
-fn own_urls(applicant: Applicant<'_>) -> Vec<&[Url]> {
-    let listed = applicant.initial_cluster.iter().filter(|member| Some(member.id) == applicant.member);
-    listed.map(|member| &member.peer_urls[..]).chain([applicant.advertise_peer_urls]).collect()
 }
 
 #[cfg(test)]
@@ -292,7 +261,7 @@ mod tests {
         };
         let members = Vec::from_iter(hosts.iter().zip(1..).map(member));
         let joined =
-            match_records(ClusterId(0xc1), &members, config.applicant()).await.map_err(|error| error.to_string())?;
+            match_records(ClusterId(0xc1), &members, config.start_flags()).await.map_err(|error| error.to_string())?;
         assert_eq!((joined.cluster, joined.others.len()), (ClusterId(0xc1), hosts.len() - 1));
         Ok(joined.member.0)
     }
