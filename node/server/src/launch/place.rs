@@ -1,11 +1,13 @@
 //! Connects the decisions about the member's [place](quorate_member::peer::place) to its flags, its data directory and its replica.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::entry::Identity;
 use quorate_member::budget::Cost;
 use quorate_member::peer;
 use quorate_member::peer::flags::texts;
+use quorate_member::peer::place::Marks;
 use quorate_member::peer::roster::Roster;
 use quorate_storage::datadir::{DataDir, PlaceFiles};
 use tracing::{info, warn};
@@ -15,6 +17,11 @@ use crate::config::MemberConfig;
 use crate::grpc::Server;
 use crate::migration::Stage;
 use crate::peer::Directory;
+
+/// The pause before the first retry of a failed write of the marks. It doubles with each further failure.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The longest pause between two attempts to write the marks.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the roster of a member that starts with the flags in `config`.
 pub(super) fn roster(config: &MemberConfig, data_dir: &DataDir, started: &Recovered, stage: Stage) -> Roster {
@@ -30,8 +37,8 @@ pub(super) fn roster(config: &MemberConfig, data_dir: &DataDir, started: &Recove
 
 /// Publishes the member's new peer URLs, and stores its marks whenever they change.
 pub(super) async fn follow(server: Arc<Server>, directory: Arc<Directory>, files: PlaceFiles) {
-    let (mut changes, resources) = (directory.place_changes(), &server.resources);
-    loop {
+    let mut changes = directory.place_changes();
+    'changes: loop {
         let Some(progress) = changes.borrow_and_update().clone() else { return };
         if let Some(other) = progress.blocked_by {
             warn!(
@@ -43,11 +50,22 @@ pub(super) async fn follow(server: Arc<Server>, directory: Arc<Directory>, files
             info!(peer_urls = urls.join(","), "this member has new peer URLs, and will put them into the member list");
         }
         server.member.move_to(progress.destination);
-        let files = files.clone();
-        let write = move || files.write(&progress.marks);
-        if let Err(error) = resources.workers.run(&resources.own_client, Cost::Short, write).await {
-            warn!(%error, "cannot save this member's peer URLs in its data directory");
+        // A copy that fails to save its mark, for example on a full disk, would pass for the original after its next start.
+        let mut pause = RETRY_PAUSE_MIN;
+        while let Err(error) = save(&server, &files, &progress.marks).await {
+            if pause == RETRY_PAUSE_MIN {
+                warn!(%error, "cannot save this member's peer URLs in its data directory; retrying");
+            }
+            if tokio::time::timeout(pause, changes.changed()).await.is_ok() {
+                continue 'changes;
+            }
+            pause = RETRY_PAUSE_MAX.min(2 * pause);
         }
         let _ = changes.changed().await; // The sender lives as long as `directory`.
     }
+}
+
+async fn save(server: &Server, files: &PlaceFiles, marks: &Marks) -> std::io::Result<()> {
+    let (files, marks, resources) = (files.clone(), marks.clone(), &server.resources);
+    resources.workers.run(&resources.own_client, Cost::Short, move || files.write(&marks)).await
 }
