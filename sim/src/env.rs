@@ -28,6 +28,7 @@ use crate::plan::swarm::{Setup, Stream};
 use crate::plan::workload::credentials::Credentials;
 
 pub(crate) mod archive;
+pub(crate) mod command_line;
 mod conditions;
 pub(crate) mod connections;
 pub(crate) mod damage;

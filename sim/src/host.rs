@@ -15,9 +15,11 @@ pub(crate) mod archive;
 mod calls;
 mod disk_space;
 mod gate;
+pub(crate) mod inquiry;
+mod launch;
 mod peers;
 mod scrub;
-pub(crate) mod start;
+mod start;
 mod turns;
 mod v2;
 

@@ -28,6 +28,7 @@ pub(crate) mod former_member;
 pub(crate) mod late_frames;
 mod leader_disruption;
 mod leader_isolation;
+mod operator;
 mod remedies;
 pub(crate) mod state_damage;
 pub(crate) mod storage;

@@ -58,6 +58,7 @@ pub(crate) mod rules;
 pub(crate) mod sequence;
 pub(crate) mod space;
 pub(crate) mod stall;
+pub(crate) mod start;
 pub(crate) mod starvation;
 pub(crate) mod storage;
 pub(crate) mod tenants;

@@ -55,6 +55,7 @@ fn each_committed_scenario_passes_and_fails_with_the_mutant_of_its_bug() {
         ("former-cluster", "R46"),
         ("interrupted-restore", "N01"),
         ("lost-quorum", "R150"),
+        ("outdated-flags", "R381"),
         ("regranted-lease", "K23"),
         ("renewal-before-commit", "K28"),
         ("revoked-permission", "U24"),

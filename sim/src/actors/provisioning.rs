@@ -2,6 +2,7 @@
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::NodeId;
+use quorate_core::request::Member;
 
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
@@ -28,6 +29,7 @@ pub(crate) fn set_up_machines(env: &mut Env, oracles: &Oracles, now: Nanos, list
         state.replace_disk();
         (state.supported_level, state.advertised_level) = (newest, newest);
         (state.id, state.joins) = (Some(id), true);
+        state.unit.added_with = Some(list.iter().map(entry).collect());
         state.epoch += 1;
         state.frames_valid_since = state.epoch;
         let epoch = state.epoch;
@@ -38,12 +40,19 @@ pub(crate) fn set_up_machines(env: &mut Env, oracles: &Oracles, now: Nanos, list
     }
 }
 
+/// Returns the entry of `--initial-cluster` that `member add` prints for `member`.
+fn entry(member: &pb::Member) -> Member {
+    let (name, peer_urls) = (member.name.clone(), member.peer_ur_ls.clone());
+    Member { id: NodeId(member.id), name, peer_urls, client_urls: Vec::new(), is_learner: member.is_learner }
+}
+
 /// Assigns a machine to every member in the records. The final phase needs this because an administrator may have
 /// missed the answer to an addition.
 pub(crate) fn set_up_recorded_members(env: &mut Env, oracles: &Oracles, now: Nanos) {
     if env.setup.churn.is_some() {
-        let member = |(id, record): (&NodeId, &quorate_core::request::Member)| pb::Member {
+        let member = |(id, record): (&NodeId, &Member)| pb::Member {
             id: id.0,
+            name: record.name.clone(),
             peer_ur_ls: record.peer_urls.clone(),
             ..pb::Member::default()
         };

@@ -3,9 +3,10 @@
 use quorate_core::entry::Configuration;
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, LogIndex, NodeId};
-use quorate_member::peer::place::{Flags, Marks};
+use quorate_member::peer::place::Marks;
 
 use super::archive::ArchiverThread;
+use super::command_line::Unit;
 use super::connections::Connections;
 use super::damage::StateDamage;
 use super::event::Event;
@@ -22,8 +23,9 @@ use crate::plan::swarm::{Setup, Stream};
 pub(crate) struct Machine {
     /// The member assigned to this machine.
     pub(crate) id: Option<NodeId>,
-    /// The member is started with the flags for joining a running cluster.
+    /// The member's latest start has joined a running cluster, or has had other voters than the initial members in its flags.
     pub(crate) joins: bool,
+    pub(crate) unit: Unit,
     pub(crate) address: Address,
     /// The data directory records that the member was removed.
     pub(crate) removed: bool,
@@ -107,8 +109,6 @@ pub(crate) struct Machine {
 pub(crate) struct Address {
     /// The only URL that leads to the member. Until it moves, any URL in its record does.
     pub(crate) url: Option<String>,
-    /// The peer URLs in the member's flags, once a move has rewritten them.
-    pub(crate) flags: Option<Flags>,
     /// The marks in its data directory.
     pub(crate) marks: Marks,
 }
@@ -130,6 +130,7 @@ impl Machine {
         Self {
             id: (number < setup.members).then(|| initial_member_id(number)),
             joins: false,
+            unit: Unit::default(),
             address: Address::default(),
             removed: false,
             supported_level: setup.first_level(),

@@ -53,7 +53,7 @@ pub(crate) use calls::hash_password;
 use calls::{ActiveCall, CompactionWaiters};
 pub(crate) use calls::{CallProgress, ResumedCall};
 pub(crate) use start::Start;
-pub(crate) use start::{Flags, SimStorage, initial_member};
+pub(crate) use start::{Flags, Launched, SimStorage, initial_member};
 use watches::{Outbox, WatchRequests};
 pub(crate) use watches::{WatchDecision, WatchDelivery, WatchRevocation};
 pub(crate) use work::LongTurn;

@@ -8,6 +8,7 @@ use quorate_core::{Instant, LogIndex, NodeId};
 use quorate_member::scrub::Scrub;
 
 use super::Env;
+use super::command_line::Unit;
 use super::connections::Stop;
 use super::disturbances::Disturbed;
 use super::event::{Event, FaultEnd, queue};
@@ -394,6 +395,7 @@ impl Env {
         let machine = &mut self.machines[machine];
         machine.replace_disk();
         machine.id = None;
+        machine.unit = Unit::default();
         machine.epoch += 1;
     }
 }

@@ -81,6 +81,14 @@ situations! {
     Restore "a restore replaces the data",
     PrefixRefusal "a prefix quota refuses a write",
     NewAddress "a member gets a new address",
+    OutdatedFlags "a member starts with an outdated --initial-cluster",
+    CopiedFlags "a process with copied flags is refused",
+    RefusedForce "a needless --force-new-cluster is refused",
+    LeftoverForce "a leftover --force-new-cluster is refused",
+    ForcedStart "a survivor forces a new cluster",
+    Regrowth "a member joins a forced cluster",
+    RejoinAfterChange "a member loses its disk after a change of membership",
+    FrequentRestarts "a member restarts frequently",
 
     // The effects of faults. `nemesis/effects.rs` assigns them to the kinds of fault.
     Kill "kill: a process dies",

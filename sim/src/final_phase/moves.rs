@@ -11,11 +11,10 @@
 //! Exemption: a clone of a whole disk looks like its original, so it may join a member that has no stream with the original,
 //! unless it has run beside the original for a while. In half of the runs, all copies do.
 
-use std::collections::BTreeMap;
-
+use quorate_core::request::Member;
 use quorate_core::rng::Rng;
-use quorate_core::{Instant, LogIndex, NodeId};
-use quorate_member::peer::place::{Flags, Marks};
+use quorate_core::{Instant, LogIndex};
+use quorate_member::peer::place::Marks;
 use quorate_member::peer::roster::Roster;
 use quorate_member::peer::seat::Objection;
 
@@ -26,6 +25,7 @@ use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::Env;
+use crate::env::command_line::{DEFAULT_PEER_URL, Written};
 use crate::env::machine::CrashKind;
 use crate::env::situations::Situation;
 use crate::env::timeline::TimelineEvent;
@@ -183,10 +183,11 @@ fn move_members(env: &mut Env, rng: &mut Rng, now: Nanos, movers: &[usize]) {
         .event(now, Kind::Fault, 0, movers.len() as u64, &[], || format!("{text}: {movers:?}, copied: {copies_files}"));
     env.recorder.note(now, || TimelineEvent::Fault { text: text.into(), members, until: now });
     env.situations.note_if(!movers.is_empty(), Situation::NewAddress);
+    let listed = listing(env, |member| current_url(env, member));
     for member in 0..env.setup.members {
         let moves = movers.contains(&member);
         if moves || copies_files {
-            env.machines[member].address.flags = Some(flags(env, member, |other| current_url(env, other)));
+            env.machines[member].unit.moved_with = Some(listed.clone());
         }
         if moves || copies_files || rng.chance(1, 3) {
             restart(env, rng, now, member, if moves { 2 } else { 10 });
@@ -194,11 +195,13 @@ fn move_members(env: &mut Env, rng: &mut Rng, now: Nanos, movers: &[usize]) {
     }
 }
 
-/// Returns the flags of `member` if `--initial-cluster` lists each member at its `url`.
-fn flags(env: &Env, member: usize, url: impl Fn(usize) -> String) -> Flags {
-    let others = (0..env.setup.members).filter(|other| *other != member);
-    let listed: BTreeMap<NodeId, _> = others.map(|other| (initial_member_id(other), vec![url(other)])).collect();
-    Flags { advertised: vec![url(member)], confirmed: Some(vec![url(member)]), listed }
+/// Returns an `--initial-cluster` that has each member with its present name and its `url`. All members must run.
+fn listing(env: &Env, url: impl Fn(usize) -> String) -> Vec<Member> {
+    let entry = |member: usize| {
+        let process = env.machines[member].process.as_ref().expect("all members are settled");
+        Member { peer_urls: vec![url(member)], ..process.own_record().clone() }
+    };
+    (0..env.setup.members).map(entry).collect()
 }
 
 impl Duplicate {
@@ -206,14 +209,18 @@ impl Duplicate {
         use CopyFlags::{Moved, Rehearsal, Unchanged};
         let kind = one_of(rng, &[Unchanged, CopyFlags::Default, Moved, Rehearsal]);
         let is_moved = |member| kind == Rehearsal || (kind == Moved && member == original);
-        let flags = match kind {
-            CopyFlags::Default => Flags { advertised: vec!["http://localhost:2380".into()], ..Flags::default() },
-            _ => flags(env, original, |member| peer_url(member, if is_moved(member) { COPY_PORT } else { FIRST_PORT })),
-        };
+        let mut listed = listing(env, |member| peer_url(member, if is_moved(member) { COPY_PORT } else { FIRST_PORT }));
+        let (id, name) = (initial_member_id(original), listed[original].name.clone());
+        if kind == CopyFlags::Default {
+            listed = vec![Member { peer_urls: vec![DEFAULT_PEER_URL.into()], ..listed.swap_remove(original) }];
+        }
+        let line = Written::listing(original, id, name, listed).parse(env.setup.members, true);
         let machine = &env.machines[original];
         let process = machine.process.as_ref().expect("all members are settled");
         let has_copied_files = rng.chance(1, 2);
         let marks = Marks { is_copy: has_copied_files, ..machine.address.marks.clone() };
+        let flags =
+            line.expect("a member with data accepts any list").flags().place(id, process.published().view.members());
         let roster =
             Roster::placed(process.identity(), rng.next_u64(), flags, marks, process.published().view.members());
         Self { original, roster, flags: kind, is_known_copy: has_copied_files, commit: process.known_commit() }

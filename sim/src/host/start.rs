@@ -5,38 +5,29 @@ use std::io;
 use quorate_core::entry::RecoveryState;
 use quorate_core::store::TooNew;
 use quorate_core::{LogIndex, NodeId};
-use quorate_member::boot::{BootError, BootResult, is_sound_quorum};
-use quorate_member::peer::{applicant, inquiry, place};
-use quorate_member::wal;
+use quorate_member::boot::{BootError, BootResult, BumpOptions};
 
 use super::Host;
 use crate::devices::name::Name;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
+use crate::env::command_line::Force;
 use crate::env::event::{Event, queue};
-use crate::env::machine::{CrashKind, Machine};
-use crate::env::member::{BrokenRule, Flags, Process, Start};
+use crate::env::machine::CrashKind;
+use crate::env::member::{BrokenRule, Flags, Launched, Process, Start};
+use crate::env::situations::Situation;
 use crate::env::timeline::TimelineEvent;
 use crate::nemesis::faults::destroy_log;
 use crate::oracles::lost_state::check_started_state;
+use crate::oracles::start::check_nobody_expelled;
 use crate::oracles::storage::{check_boot_result, check_log_was_replaceable};
 use crate::oracles::{Oracle, Verdict};
-use crate::plan::addresses::{initial_member_id, peer_url};
+use crate::plan::addresses::initial_member_id;
 use crate::plan::swarm::Stream;
 
 /// The delay before a member is started again, if no peer could tell it the membership.
 const START_RETRY_INTERVAL: Nanos = 200 * MILLI;
-
-/// What a starting member knows about its cluster, apart from its log.
-pub(crate) struct StartOptions {
-    /// The member joins a running cluster.
-    pub(crate) joins: bool,
-    /// The voters, as far as they are known.
-    pub(crate) voters: Vec<NodeId>,
-    /// The voters of each active configuration, if a peer was asked.
-    pub(crate) active_configs: Option<Vec<Vec<NodeId>>>,
-}
 
 impl Host<'_> {
     /// Starts the member's process, unless it is running or the machine has left `epoch`.
@@ -56,9 +47,20 @@ impl Host<'_> {
             self.env.events.push(now + START_RETRY_INTERVAL, queue::NEMESIS, Event::Start { member, epoch });
             return Ok(());
         }
-        let Some(mut options) = self.start_options(now, member, id) else { return Ok(()) };
+        if machine.removed {
+            self.env.retire(now, member, id);
+            return Ok(());
+        }
+        let Some(mut launch) = self.launch(now, member, id)? else {
+            if self.env.machines[member].epoch == epoch {
+                self.retry_start(now, member);
+            }
+            return Ok(());
+        };
+        let founders = (0..self.env.setup.members).map(initial_member_id);
         let machine = &mut self.env.machines[member];
-        machine.joins = options.joins;
+        let force = machine.unit.force;
+        machine.joins = launch.boot.joins || !launch.boot.voters.iter().copied().eq(founders);
         machine.epoch += 1;
         machine.paused = false;
         machine.has_led = false;
@@ -77,9 +79,9 @@ impl Host<'_> {
             let start = Start {
                 machine: member,
                 member: id,
-                voters: options.voters.clone(),
-                joins: options.joins,
-                active_configs: options.active_configs.clone(),
+                voters: launch.boot.voters.clone(),
+                joins: launch.boot.joins,
+                active_configs: launch.boot.active_configs.clone(),
                 initial_members: self.env.setup.members,
                 churn: self.env.setup.churn,
                 is_excluded: self.env.machines[member].damage.is_excluded,
@@ -96,7 +98,13 @@ impl Host<'_> {
                     memory: machine.memory,
                     leader_priority: machine.priority,
                     awaits_restore: self.env.setup.awaits_restore,
-                    place: Some((self.peer_flags(member, id), machine.address.marks.clone())),
+                    forces_new_cluster: force != Force::Off,
+                    bump: BumpOptions { forced_amount: Some(0), ..BumpOptions::default() },
+                    launched: Some(Launched {
+                        line: launch.line.clone(),
+                        others: launch.others.iter().map(|(id, _)| *id).collect(),
+                        marks: machine.address.marks.clone(),
+                    }),
                     ..Flags::default()
                 },
                 (&machine.disk, &machine.backends),
@@ -105,22 +113,12 @@ impl Host<'_> {
                 BrokenRule::attach,
             ) {
                 // The member's own log does not prove that its peers can restore it.
-                Err(BootError::AskOthers(_)) => match self.ask_members(member, id, true) {
-                    Some(answer) => options = answer,
-                    // The bootstrap waits for this member, which waits for a quorum. The operator empties its disk.
-                    None if self
-                        .env
-                        .reached(member)
-                        .any(|it| it.status().recovery_state == RecoveryState::Bootstrapping) =>
-                    {
-                        destroy_log(self.env, self.oracles, now, member, 100 * MILLI, CrashKind::DiskLost);
+                Err(BootError::AskOthers(reason)) if force == Force::Off => {
+                    if !self.confirm_rebuild(member, id, &mut launch, &reason) {
+                        self.await_quorum(now, member);
                         return Ok(());
                     }
-                    None => {
-                        self.retry_start(now, member);
-                        return Ok(());
-                    }
-                },
+                }
                 result => break result,
             }
         };
@@ -154,6 +152,16 @@ impl Host<'_> {
                 self.env.disk_failed(now, member, &error);
                 return Ok(());
             }
+            // The operator removes the flag, with which a member does not repair its data either.
+            Err(error)
+                if force == Force::Leftover && (matches!(error, BootError::ForceSpent) || !machine.is_sound()) =>
+            {
+                machine.unit.force = Force::Off;
+                self.env.situations.note(Situation::LeftoverForce);
+                self.env.trace.event(now, Kind::Member, member, 0, &[], || format!("does not start: {error}"));
+                self.retry_start(now, member);
+                return Ok(());
+            }
             // The member gets a new disk, because neither the readable part of its log nor its peers name enough
             // members to restore it.
             Err(reason) if reason.may_be_restored() && is_damaged && self.env.setup.churn.is_some() => {
@@ -170,6 +178,10 @@ impl Host<'_> {
                 );
             }
         };
+        if force != Force::Off {
+            check_nobody_expelled(self.env, &self.oracles.membership, member, &process)?;
+        }
+        self.observe_launch(now, member, &launch);
         self.oracles.suspicions.tolerate(check_log_was_replaceable(self.env, member, &process))?;
         let machine = &mut self.env.machines[member];
         let had_partial_start = machine.had_partial_start;
@@ -234,45 +246,16 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Returns the peer URLs in the flags of a member. Its operator keeps them up to date after a `member update`.
-    fn peer_flags(&self, machine: usize, id: NodeId) -> place::Flags {
-        self.env.machines[machine].address.flags.clone().unwrap_or_else(|| {
-            let recorded = self.oracles.membership.latest().get(&id).map(|record| record.peer_urls.clone());
-            place::Flags { advertised: recorded.unwrap_or_else(|| vec![peer_url(machine, 2380)]), ..Default::default() }
-        })
-    }
-
-    /// Returns the options for the member's start, or `None` if it cannot start now.
-    fn start_options(&mut self, now: Nanos, machine: usize, id: NodeId) -> Option<StartOptions> {
-        let initial_members: Vec<NodeId> = (0..self.env.setup.members).map(initial_member_id).collect();
-        if self.env.setup.churn.is_none() {
-            return Some(StartOptions { joins: false, voters: initial_members, active_configs: None });
+    /// Handles a member that needs the confirmation of a quorum to start, and has not got it.
+    fn await_quorum(&mut self, now: Nanos, member: usize) {
+        let is_bootstrapping = |it: &Process| it.status().recovery_state == RecoveryState::Bootstrapping;
+        if self.env.reached(member).any(is_bootstrapping) {
+            // The bootstrap waits for this member, which waits for a quorum. The operator empties its disk.
+            destroy_log(self.env, self.oracles, now, member, 100 * MILLI, CrashKind::DiskLost);
+        } else {
+            self.correct_flags(now, member);
+            self.retry_start(now, member);
         }
-        if self.env.machines[machine].removed {
-            self.env.retire(now, machine, id);
-            return None;
-        }
-        // If the disk fails here, the start will see it, too.
-        let has_log = wal::exists(&mut self.env.machines[machine].disk).unwrap_or(true);
-        // A member with a new disk must not bootstrap the cluster. The operator cannot know whether a log was lost in
-        // any other way.
-        let Machine { joins, has_new_disk, .. } = self.env.machines[machine];
-        let joins = joins || (!has_log && has_new_disk && self.oracles.membership.is_bootstrapped());
-        match (joins, has_log) {
-            (false, _) => Some(StartOptions { joins: false, voters: initial_members, active_configs: None }),
-            (true, true) => Some(StartOptions { joins: true, voters: Vec::new(), active_configs: None }),
-            (true, false) => {
-                let options = self.ask_members(machine, id, false);
-                if options.is_none() {
-                    self.retry_start(now, machine);
-                }
-                options
-            }
-        }
-    }
-
-    fn ask_members(&self, machine: usize, id: NodeId, decides: bool) -> Option<StartOptions> {
-        ask_members(&self.env.reached(machine).collect::<Vec<_>>(), id, decides)
     }
 
     /// Schedules another attempt to start the member, unless it was removed.
@@ -297,27 +280,4 @@ impl Host<'_> {
         self.env.retire(now, member, id);
         Ok(())
     }
-}
-
-/// Asks `peers` for the voters. Without `decides`, member `id` knows only its peer URLs. With it, a peer must also know the
-/// active configurations, and a quorum of them must answer. A member needs that if its log or its state is unusable.
-pub(crate) fn ask_members(peers: &[&Process], id: NodeId, decides: bool) -> Option<StartOptions> {
-    let answers: Vec<_> = peers.iter().filter_map(|peer| peer.answer_inquiry(None)).collect();
-    let options =
-        |answer, active_configs| StartOptions { joins: true, voters: inquiry::voters(answer), active_configs };
-    if !decides {
-        let own = answers.iter().flat_map(|answer| &answer.members).find(|record| record.id == id.0)?;
-        let found = applicant::find(&answers, None, |record| record.peer_urls == own.peer_urls).ok()?;
-        // The simulator gives a member that is added on this machine a process of its own.
-        return (found.record.id == id.0).then(|| options(found.answer, None));
-    }
-    let sound = peers.iter().filter(|peer| {
-        let answer = peer.answer_inquiry(Some(inquiry::NO_INCARNATION));
-        answer.is_some_and(|answer| inquiry::is_sound(&answer, peer.identity().cluster))
-    });
-    let sound: Vec<NodeId> = sound.map(|peer| peer.identity().member).collect();
-    answers.iter().filter(|answer| answer.members.iter().any(|it| it.id == id.0)).find_map(|answer| {
-        let active_configs = inquiry::active_configs(answer).filter(|sets| is_sound_quorum(sets, &sound))?;
-        Some(options(answer, Some(active_configs)))
-    })
 }

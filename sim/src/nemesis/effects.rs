@@ -58,6 +58,8 @@ pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
         | Fault::SlowCompaction { .. }
         | Fault::Bloat { .. }
         | Fault::Reconfigure { .. }
+        | Fault::Flags { .. }
+        | Fault::Force { .. }
         | Fault::Memory { .. }
         | Fault::Uplink { .. }
         | Fault::Prioritize { .. }

@@ -3,6 +3,7 @@
 use quorate_core::FeatureLevel;
 
 use super::effects::observe_fault;
+use super::operator::{edit_flags, force_new_cluster};
 use super::state_damage::{diverge, lose_state, rot_state};
 use super::storage::{draw_quota, fail_disk, impair_storage, lose_object};
 use super::upgrades::install;
@@ -65,6 +66,8 @@ fn disturbed_by(fault: Fault) -> Option<Disturbed> {
         | Fault::LoseState { .. }
         | Fault::Blackout { .. }
         | Fault::Reconfigure { .. }
+        | Fault::Flags { .. }
+        | Fault::Force { .. }
         | Fault::Pause { .. } => None,
         Fault::ClockRate { .. }
         | Fault::WallClock { .. }
@@ -205,6 +208,8 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
             env.machines[member].limits_variant = Some(variant);
             env.kill(now, member, RESTART_TIME, CrashKind::Process);
         }
+        Fault::Flags { member, edit, down } => return edit_flags(env, oracles, now, member, edit, down),
+        Fault::Force { down } => return force_new_cluster(env, oracles, now, down),
         Fault::Memory { member, mebibytes, span } => {
             env.set_memory(now, member, Memory { bytes: Some(mebibytes << 20), index_bytes: None });
             later(env, span, FaultEnd::Memory(member));

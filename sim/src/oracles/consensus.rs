@@ -79,6 +79,11 @@ impl Consensus {
         self.leaders.len()
     }
 
+    /// The latest term that had a leader.
+    pub(crate) fn latest_term(&self) -> Term {
+        self.leaders.keys().next_back().copied().unwrap_or_default()
+    }
+
     /// The last index that any member knows to be committed.
     #[must_use]
     pub(crate) fn last_committed(&self) -> LogIndex {

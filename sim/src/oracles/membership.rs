@@ -75,6 +75,9 @@ pub(crate) struct Membership {
     /// The oldest version that a linearizable response to a new request may show.
     floor: usize,
     strict: bool,
+    /// The member that forces a new cluster, until the configuration with only that member is committed.
+    survivor: Option<NodeId>,
+    was_forced: bool,
     /// The number of committed joint configurations.
     pub joint_changes: u64,
     /// The number of learners that clients had promoted.
@@ -113,6 +116,18 @@ impl Membership {
         self.removed.contains(&id)
     }
 
+    /// Whether a member has been told to force a new cluster.
+    pub(crate) fn was_forced(&self) -> bool {
+        self.was_forced
+    }
+
+    /// All members except `survivor` are lost for good, and it will start with `--force-new-cluster`.
+    pub(crate) fn observe_forced_start(&mut self, survivor: NodeId) {
+        let lost = Vec::from_iter(self.latest().keys().copied().filter(|id| *id != survivor));
+        self.removed.extend(lost);
+        (self.survivor, self.was_forced) = (Some(survivor), true);
+    }
+
     /// The configurations that are active somewhere, or may become active.
     pub(crate) fn active_configs(&self) -> impl Iterator<Item = &Configuration> {
         self.committed.last().map(|(_, config)| config).into_iter().chain(self.uncommitted.values().flatten())
@@ -143,6 +158,14 @@ impl Membership {
 
     fn check_configuration(&mut self, (index, term): (LogIndex, Term), config: &Configuration) -> Verdict {
         let wrong = |text: String| Err(Oracle::Membership.violation(format!("index {index}: {config} {text}")));
+        if let Some(survivor) = self.survivor {
+            // The survivor commits the rest of its log by itself, and then steps to a configuration without the others.
+            if config.members().map(|(id, _)| id).eq([survivor]) && config.outgoing.is_empty() {
+                (self.survivor, self.uncommitted) = (None, BTreeMap::new());
+            }
+            self.committed.push((index, config.clone()));
+            return Ok(());
+        }
         if let Some((before, last)) = self.committed.last()
             && let Some(text) = wrong_step(last, config)
         {
@@ -211,6 +234,12 @@ impl Membership {
         let is_taken = |records: &Records, id: NodeId, urls: &[String]| {
             records.values().any(|other| other.id != id && other.peer_urls.iter().any(|url| urls.contains(url)))
         };
+        // A forced start skips the checks of the quorum.
+        let is_forced = self.was_forced
+            && matches!(
+                change,
+                MemberChange::Remove { strict: false, .. } | MemberChange::Promote { strict: false, .. }
+            );
         match change {
             MemberChange::Bootstrap(members) => {
                 for member in members {
@@ -236,7 +265,7 @@ impl Membership {
                 let member = records.get(&id)?;
                 if !member.is_learner {
                     let left = started - usize::from(!member.name.is_empty());
-                    if voters.len() == 1 || (self.strict && left < quorum_of(voters.len() - 1)) {
+                    if voters.len() == 1 || (self.strict && !is_forced && left < quorum_of(voters.len() - 1)) {
                         return None;
                     }
                 }
@@ -251,7 +280,7 @@ impl Membership {
             }
             MemberChange::Promote { id, .. } => {
                 // The promoted member counts as started.
-                if self.strict && started + 1 < quorum_of(voters.len() + 1) {
+                if self.strict && !is_forced && started + 1 < quorum_of(voters.len() + 1) {
                     return None;
                 }
                 records.get_mut(&id).filter(|member| member.is_learner)?.is_learner = false;

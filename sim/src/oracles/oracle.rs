@@ -83,6 +83,9 @@ oracles! {
     Membership = "membership" in ["actors/admins.rs", "migration/oracles/switch.rs", "oracles/membership.rs"],
     /// No member takes a copy of another member for the original.
     Address = "address" in ["final_phase/moves.rs"],
+    /// A process starts or joins if its flags and its peers allow that. It takes no other member's place, and forces no new
+    /// cluster while the other members run.
+    Start = "start" in ["oracles/start.rs"],
     /// The feature level only rises, and only to a level that all members support. Above the baseline, it rises only in a
     /// new cluster or on request.
     Level = "level" in ["host/start.rs", "oracles/level.rs"],

@@ -154,6 +154,15 @@ faults! {
         => "{} gets a build of feature level {level} and is down", Name(member);
     /// Restarts the member with other limits for its log and for replication, which `variant` selects.
     "reconfigure" Reconfigure { member: Member, variant: Number = "0" } => "{} restarts with other limits", Name(member);
+    /// Restarts the member with edited flags: those of its `first` start, the `current` members in `--initial-cluster`, that
+    /// list with the state `new`, only `one-peer` in it, or with that flag `dropped`. With `copied`, a second process first tries to
+    /// join with the member's URLs. With `forced`, the member first tries `--force-new-cluster`. The operator corrects flags
+    /// with which a member does not start.
+    "flags" Flags { member: Member, edit: Word = "dropped", down: Time = "1s" }
+        => "{} restarts with edited flags: {edit}", Name(member);
+    /// Destroys all machines but one, and restarts that with `--force-new-cluster`. The flag is left over afterwards, while
+    /// administrators add new members. Skipped unless a sound member has every committed entry.
+    "force" Force { down: Time = "1s" } => "All members but one are lost, and the survivor forces a new cluster";
     /// Limits the member's memory.
     "memory" Memory { member: Member, mebibytes: MEBIBYTES = "32", span: Time = "3s" }
         => "{} has {mebibytes} MiB of memory", Name(member);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use super::planned::{FAULTS, FaultRow};
-use super::schedule::{Ailment, Impairment, Mishap, Storage, Users};
+use super::schedule::{Ailment, FlagEdit, Impairment, Mishap, Storage, Users};
 use super::swarm::settings::SETTINGS;
 use super::swarm::{Choices, Setup};
 
@@ -29,6 +29,7 @@ fn tables() -> String {
     for (field, words) in [
         ("impairment", Impairment::WORDS),
         ("ailment", Ailment::WORDS),
+        ("edit", FlagEdit::WORDS),
         ("condition", Storage::WORDS),
         ("users", Users::WORDS),
         ("mishap", Mishap::WORDS),

@@ -68,6 +68,25 @@ words! {
     HungApplier "hung-applier", Hung "hung"
 }
 
+words! {
+    /// What an operator does with the [flags](Fault::Flags) of a member.
+    pub FlagEdit:
+    /// The flags are those of the member's first start, however the cluster has changed.
+    First "first",
+    /// `--initial-cluster` lists the current members, and its state is `existing`.
+    Current "current",
+    /// `--initial-cluster` lists the current members, and its state is `new`.
+    New "new",
+    /// `--initial-cluster` lists only one other member, and its state is `existing`.
+    OnePeer "one-peer",
+    /// `--initial-cluster` and its state are removed.
+    Dropped "dropped",
+    /// The flags stay. A process with a copy of them, another name and an empty disk starts first.
+    Copied "copied",
+    /// The flags stay. A start with `--force-new-cluster` comes first.
+    Forced "forced"
+}
+
 /// A fault to inject. Members are numbered from 0, so member 0 is printed as `m1`. Durations are in nanoseconds. A fault with a `span` or `down`
 /// field ends automatically after that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -371,6 +390,22 @@ pub enum Fault {
         /// The lasting fault.
         ailment: Ailment,
     },
+    /// An operator stops a member gracefully, edits its flags, and restarts it after `down`. Skipped until the cluster has
+    /// recorded its members.
+    Flags {
+        /// The affected member.
+        member: usize,
+        /// The change of its flags.
+        edit: FlagEdit,
+        /// The time until the member restarts.
+        down: Nanos,
+    },
+    /// All machines but one are lost, and its member restarts with `--force-new-cluster`. Skipped unless the run has administrators,
+    /// and a sound member has every committed entry.
+    Force {
+        /// The time until the member restarts.
+        down: Nanos,
+    },
     /// An operator saves a backup.
     Backup {
         /// The member that sends the backup.
@@ -413,6 +448,8 @@ impl Fault {
                 | Self::Uplink { .. }
                 | Self::Prioritize { .. }
                 | Self::Outage { .. }
+                | Self::Flags { .. }
+                | Self::Force { .. }
                 | Self::Backup { .. }
                 | Self::Restore { .. }
         )
@@ -435,6 +472,8 @@ impl Fault {
             | Self::LogBitRot { down, .. }
             | Self::LoseState { down, .. }
             | Self::RestartProxy { down }
+            | Self::Flags { down, .. }
+            | Self::Force { down }
             | Self::Blackout { down } => down,
             Self::Pause { span, .. }
             | Self::Bucket { span, .. }

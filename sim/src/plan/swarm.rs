@@ -23,6 +23,7 @@ mod describe;
 mod draw;
 mod failover;
 mod faults;
+mod histories;
 mod migration;
 mod no_fsync;
 mod pace;
@@ -80,6 +81,7 @@ pub(crate) enum Stream {
     Proxy = 377,
     Space = 470,
     Address = 520,
+    Flags = 530,
 }
 
 /// The stream of `seed` for a purpose and the number of a member, link or client.

@@ -15,6 +15,7 @@ use quorate_member::boot::{self, BootError, BootOptions, StartEvent, StartOption
 use quorate_member::driver::{self, Driver};
 use quorate_member::lifecycle::admission_timeout;
 use quorate_member::log_writer::LogWriter;
+use quorate_member::peer::flags::{StartFlags, texts};
 use quorate_member::peer::place;
 use quorate_member::peer::roster::Roster;
 use quorate_member::service::watch::Encoder;
@@ -31,6 +32,7 @@ use super::{BrokenRule, Process, following, lifecycle, v2};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::devices::name::Name;
+use crate::env::command_line::CommandLine;
 use crate::plan::addresses::{CLUSTER, initial_member_id, peer_url};
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Churn, Knobs};
@@ -90,7 +92,10 @@ impl Storage for SimStorage<'_> {
     }
 
     fn put_state_aside(&mut self) -> Result<(), BackendError> {
+        // The mark is a file of its own.
+        let is_force_spent = self.backends.is_force_spent();
         self.backends.wipe();
+        self.backends.set_force_spent(is_force_spent);
         Ok(())
     }
 
@@ -126,8 +131,16 @@ pub(crate) struct Flags {
     pub(crate) memory: Memory,
     pub(crate) leader_priority: u64,
     pub(crate) bump: boot::BumpOptions,
-    /// The peer URLs in its flags, and the marks on its disk. Only a process with a transport needs them.
-    pub(crate) place: Option<(place::Flags, place::Marks)>,
+    /// Only a process with a transport has these.
+    pub(crate) launched: Option<Launched>,
+}
+
+/// The flags of a process, the peers that they or the running cluster have named, and the marks on its disk.
+#[derive(Clone)]
+pub(crate) struct Launched {
+    pub(crate) line: CommandLine,
+    pub(crate) others: Vec<NodeId>,
+    pub(crate) marks: place::Marks,
 }
 
 impl Process {
@@ -148,7 +161,7 @@ impl Process {
     /// `observe` receives the replica and its leases before the first step.
     pub(crate) fn start_with(
         start: &Start<'_>,
-        Flags { forces_new_cluster, is_archived, awaits_restore, memory, leader_priority, mut bump, place }: Flags,
+        Flags { forces_new_cluster, is_archived, awaits_restore, memory, leader_priority, mut bump, launched }: Flags,
         (disk, backends): (&SimDisk, &SimBackends),
         rng: &mut Rng,
         following: Option<&following::Options>,
@@ -170,6 +183,7 @@ impl Process {
         if start.level < quorate_core::bump::LEVEL {
             bump = boot::BumpOptions { forced_amount: Some(0), ..Default::default() };
         }
+        let flags = launched.as_ref().map(|it| it.line.flags());
         let options = StartOptions {
             boot: BootOptions { cluster: CLUSTER, member, voters, incarnation, joins, active_configs },
             is_excluded: start.is_excluded,
@@ -188,7 +202,7 @@ impl Process {
                 session_ttl: policies.session_ttl,
                 sessions_since: LogIndex(0),
             },
-            replica: replica_config(start, &sizes, leader_priority, awaits_restore, rng),
+            replica: replica_config(start, flags, &sizes, leader_priority, awaits_restore, rng),
             now,
         };
         let boot_id = options.replica.boot_id;
@@ -214,11 +228,16 @@ impl Process {
             wall_clock: WallClock::default(),
         };
         applier.resize(&sizes);
-        let roster = match place.filter(|_| following.is_none()) {
-            Some((flags, marks)) => Roster::placed(identity(replica.raft()), boot_id.0, flags, marks, &logged_members),
+        let roster = match launched.as_ref().filter(|_| following.is_none()) {
+            Some(Launched { line, marks, .. }) => {
+                let place = line.flags().place(member, &logged_members);
+                Roster::placed(identity(replica.raft()), boot_id.0, place, marks.clone(), &logged_members)
+            }
             None => Roster::new(identity(replica.raft()), vec![peer_url(start.machine, 2380)]),
         };
-        let peers = Peers::new(replica.raft(), roster, &applier.members(), start.voters.clone(), &removed_peers);
+        let mut configured = launched.as_ref().map_or(&start.voters, |it| &it.others).clone();
+        configured.retain(|id| flags.is_none_or(|flags| flags.dials(*id, &result, replica.raft())));
+        let peers = Peers::new(replica.raft(), roster, &applier.members(), configured, &removed_peers);
         let status = MemberStatus {
             raft: replica.status().clone(),
             applied: applier.applied(),
@@ -272,13 +291,19 @@ impl Process {
 
 fn replica_config(
     start: &Start<'_>,
+    flags: Option<StartFlags<'_>>,
     sizes: &Sizes,
     leader_priority: u64,
     awaits_restore: bool,
     rng: &mut Rng,
 ) -> replica::Config {
     let Start { machine, member, knobs, policies, .. } = *start;
-    let published = lifecycle::draw_own_record(machine, record(machine, member), rng);
+    let mut published = lifecycle::draw_own_record(machine, record(machine, member), rng);
+    let mut initial_members = Vec::from_iter((0..start.initial_members).filter(|_| !start.joins).map(initial_member));
+    if let Some(flags) = flags {
+        (published.name, published.peer_urls) = (flags.name.to_owned(), texts(flags.advertise_peer_urls));
+        initial_members = flags.founders();
+    }
     replica::Config {
         raft: raft::Config {
             heartbeat: Duration::from_nanos(knobs.heartbeat),
@@ -300,7 +325,7 @@ fn replica_config(
         auto_compaction: policies.auto_compaction,
         quota_bytes: policies.quota_bytes,
         publish: Some(published),
-        initial_members: if start.joins { vec![] } else { (0..start.initial_members).map(initial_member).collect() },
+        initial_members,
         leader_priority,
         snapshot_window_bytes: sizes.snapshot_window_bytes,
         elects_early: true,

@@ -11,6 +11,7 @@
 //! - A state diverges only because an entry is applied incorrectly.
 //! - Small disks are enlarged before the final checks, so no run requires that deleting keys frees enough space to
 //!   write again.
+//! - Only runs with membership changes and without an archive force a new cluster. The former members never return.
 //! - A member returns with the data of a former cluster only in runs that start with `--initial-cluster-majority`.
 //! - In runs with membership changes, a state is lost or rots only when the loss of a whole disk would also be allowed.
 //!   The `refusal` trial covers bit rot in a cluster that becomes too small for a rebuild.

@@ -8,10 +8,12 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, Instant, NodeId};
-use quorate_member::boot::{BootError, BumpOptions};
+use quorate_member::boot::{BootError, BootOptions, BumpOptions};
+use quorate_member::peer::flags::ClusterState;
 use quorate_member::rpc::Rpc;
 use quorate_member::service::Method;
 use quorate_member::status::Status;
+use quorate_member::url::Url;
 use quorate_member::wal;
 
 use super::{Outcome, below};
@@ -19,9 +21,10 @@ use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
 use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
+use crate::env::command_line::Written;
 use crate::env::member::{Actions, BrokenRule, CallId, CallProgress, Flags, Process, Start};
-use crate::host::start::{StartOptions, ask_members};
-use crate::plan::addresses::{initial_member_id, peer_url};
+use crate::host::inquiry::{Peers, UNDRAWN};
+use crate::plan::addresses::{initial_member_id, machine_of_url, peer_url};
 use crate::plan::draw::one_of;
 use crate::plan::swarm::policies::Policies;
 use crate::plan::swarm::{Knobs, Setup};
@@ -177,9 +180,17 @@ impl TrialCluster {
         self.nodes[member].process.as_ref().is_some_and(|process| process.gate().is_healthy())
     }
 
-    /// Returns the answer of the running members to a starting one. See [`ask_members`].
-    pub(super) fn ask_members(&self, member: usize, decides: bool) -> Option<StartOptions> {
-        ask_members(&self.processes().collect::<Vec<_>>(), self.nodes[member].id, decides)
+    /// Returns the options that a starting member gets from the running ones, all of which are in its flags. With `decides`, it
+    /// asks whether it may give up its data. Otherwise it asks who it is.
+    pub(super) fn ask_members(&self, member: usize, decides: bool) -> Option<BootOptions> {
+        let written = Written::founding(member, (0..self.nodes.len()).map(|node| peer_url(node, 2380)));
+        let line = Written { state: ClusterState::Existing, ..written }.parse(self.initial_members, false).ok()?;
+        let at = |url: &Url| self.nodes.get(machine_of_url(&url.to_string())?)?.process.as_ref();
+        if decides {
+            return Some(Peers(&at).confirm_rebuild(line.flags(), self.nodes[member].id)?.0);
+        }
+        let answers = Peers(&at).survey(line.flags());
+        Some(line.flags().identify(&answers, <[Url]>::eq).ok()?.joined().boot_options(UNDRAWN))
     }
 
     /// Whether the member needs an answer from the others before it can try to start.
@@ -188,17 +199,18 @@ impl TrialCluster {
     }
 
     /// Starts a member with the `answer` of the others, or else with its flags.
-    pub(super) fn start(&mut self, member: usize, answer: Option<StartOptions>) -> Result<(), BootError> {
+    pub(super) fn start(&mut self, member: usize, answer: Option<BootOptions>) -> Result<(), BootError> {
         let joins = member >= self.initial_members;
         let voters = (0..self.initial_members).filter(|_| !joins).map(initial_member_id).collect();
-        let options = answer.unwrap_or(StartOptions { joins, voters, active_configs: None });
+        let (joins, voters, active_configs) =
+            answer.map_or((joins, voters, None), |boot| (boot.joins, boot.voters, boot.active_configs));
         let node = &mut self.nodes[member];
         let start = Start {
             machine: member,
             member: node.id,
-            voters: options.voters,
-            joins: options.joins,
-            active_configs: options.active_configs,
+            voters,
+            joins,
+            active_configs,
             initial_members: self.initial_members,
             churn: None,
             is_excluded: std::mem::take(&mut node.is_excluded),

@@ -7,7 +7,7 @@ use quorate_api::etcdserverpb as pb;
 use quorate_core::LogIndex;
 use quorate_core::entry::{Recovered, RecoveryState};
 use quorate_core::rng::Rng;
-use quorate_member::boot::{BootError, BootResult, Conflict};
+use quorate_member::boot::{BootError, BootOptions, BootResult, Conflict};
 use quorate_member::rpc::Rpc;
 use quorate_member::wal;
 
@@ -17,7 +17,6 @@ use super::{Outcome, below};
 use crate::components::member::log_model::last_index;
 use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
-use crate::host::start::StartOptions;
 use crate::plan::addresses::peer_url;
 use crate::plan::draw::one_of;
 
@@ -151,7 +150,7 @@ fn check_first_start(cluster: &mut TrialCluster, member: usize, damage: Option<D
 pub(super) fn try_start(
     cluster: &mut TrialCluster,
     member: usize,
-    answer: Option<StartOptions>,
+    answer: Option<BootOptions>,
 ) -> Outcome<Option<BootError>> {
     let contents = |disks: &Disks| (wal::read(&mut disks.log.clone()).ok(), disks.state.inventory());
     let before = contents(&cluster.nodes[member].disks);

@@ -102,11 +102,17 @@ impl Setup {
                 self.proxy.is_none().then_some("the run has no proxy")
             }
             _ if fault.needs_whole_run() && self.is_migration() => Some("a migration does not support this fault"),
-            Fault::Memory { .. } | Fault::Prioritize { .. } | Fault::Backup { .. } | Fault::Restore { .. }
+            Fault::Memory { .. }
+            | Fault::Prioritize { .. }
+            | Fault::Backup { .. }
+            | Fault::Restore { .. }
+            | Fault::Flags { .. }
+            | Fault::Force { .. }
                 if self.skips_fsync() =>
             {
                 Some("a run without syncs does not support this fault")
             }
+            Fault::Force { .. } => self.archive.is_some().then_some("the fault cannot be combined with an archive"),
             Fault::Bloat { .. } => self.small_disks.is_none().then_some("the fault needs disks=small"),
             Fault::Outage { place, .. } if place >= self.members => {
                 Some("the place must be less than the number of members")

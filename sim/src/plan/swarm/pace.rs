@@ -46,6 +46,9 @@ impl Setup {
         if restores::is_drawn(seed) && choices.faults.is_none() && !choices.skips_fsync {
             setup.draw_restores();
         }
+        if choices.faults.is_none() && !choices.skips_fsync {
+            setup.draw_histories();
+        }
         setup
     }
 

@@ -240,6 +240,7 @@ impl<'a> Reader<'a> {
                 Fault::Straggler { .. } | Fault::Outage { .. } => {
                     &[(Part::Admins, false), (Part::Auth, false), (Part::Quota, false)]
                 }
+                Fault::Force { .. } => &[(Part::Admins, true), (Part::Archive, false)],
                 // One lost disk could lose all data before the late member joins.
                 Fault::Wipe { .. } | Fault::LogBitRot { .. } | Fault::LoseState { .. } => &[(Part::LateStart, false)],
                 _ => &[],
