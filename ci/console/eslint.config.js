@@ -25,4 +25,6 @@ export default [
       'prefer-const': ['error', { destructuring: 'all' }],
     },
   },
+  // The simulator joins the scripts of its report into one.
+  { files: ['sim/src/explain/page/*.js'], languageOptions: { sourceType: 'script' } },
 ];

@@ -1,4 +1,5 @@
-// Saves a screenshot of the verdict and the timeline in a report of the simulator.
+// Saves a screenshot of the verdict, the timeline and the members in a report of the simulator, at its first crash that
+// matters.
 // Usage: node report.js REPORT.html PICTURE.png
 
 import { readFileSync } from 'node:fs';
@@ -8,7 +9,7 @@ import { startSite } from './servers.js';
 
 /** GitHub shows a README's pictures at about this width, so the text in the picture keeps its size. */
 const WIDTH = 900;
-/** The space below the timeline. It is less than the gap between two cards. */
+/** The space below the members. It is less than the gap between two cards. */
 const MARGIN = 14;
 
 const [report, path] = process.argv.slice(2);
@@ -19,8 +20,10 @@ await visit(
   browser,
   `http://127.0.0.1:${site.port}/`,
   async (page) => {
-    const timeline = await page.locator('section', { has: page.locator('#chart') }).boundingBox();
-    const clip = { x: 0, y: 0, width: WIDTH, height: timeline.y + timeline.height + MARGIN };
+    const crashes = page.locator('#key-events button', { hasText: 'destroy' });
+    if (await crashes.count()) await crashes.first().dispatchEvent('click');
+    const members = await page.locator('#cluster').boundingBox();
+    const clip = { x: 0, y: 0, width: WIDTH, height: members.y + members.height + MARGIN };
     await page.screenshot({ path, clip, fullPage: true });
   },
   { viewport: { width: WIDTH, height: 800 }, deviceScaleFactor: 2 },

@@ -28,6 +28,7 @@ use crate::plan::swarm::{Setup, Stream};
 use crate::plan::workload::credentials::Credentials;
 
 pub(crate) mod archive;
+mod call_notes;
 pub(crate) mod command_line;
 mod conditions;
 pub(crate) mod connections;
@@ -43,6 +44,7 @@ mod page_cache;
 mod processes;
 pub(crate) mod recorder;
 pub(crate) mod situations;
+pub(crate) mod states;
 pub(crate) mod timeline;
 pub(crate) mod totals;
 mod transport;

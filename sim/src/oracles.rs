@@ -24,6 +24,7 @@ mod copies;
 mod decided;
 pub(crate) mod disk_space;
 pub(crate) mod divergence;
+pub(crate) mod evidence;
 pub(crate) mod failover;
 #[cfg(test)]
 mod fixtures;
@@ -82,13 +83,15 @@ pub struct Violation {
     pub class: Class,
     /// A description of what happened.
     pub text: String,
+    /// What the violation involves, for its report.
+    pub(crate) evidence: Vec<evidence::Clue>,
 }
 
 impl Violation {
     /// Creates a [contradiction](Class::Contradiction) for the oracle with this name.
     #[must_use]
     pub fn new(oracle: &'static str, text: impl Into<String>) -> Self {
-        Self { oracle, class: Class::Contradiction, text: text.into() }
+        Self { oracle, class: Class::Contradiction, text: text.into(), evidence: Vec::new() }
     }
 
     /// Returns the oracle that found the violation, or `None` if the name is not one of the simulator's.

@@ -235,6 +235,7 @@ impl World {
             let text = format!("continues after a suspicion: {suspicion}");
             self.env.recorder.note(now, || TimelineEvent::Fault { text, members: 0, until: now });
         }
+        self.env.note_states(now);
         Ok(())
     }
 

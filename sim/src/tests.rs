@@ -7,7 +7,6 @@ mod determinism;
 mod discarded_log;
 mod flat;
 mod migration;
-mod page;
 mod proxy;
 mod schedules;
 mod script;

@@ -119,7 +119,8 @@ fn a_range_that_is_empty_or_reversed_is_refused() {
 
 #[test]
 fn options_for_one_seed_are_refused_for_many_and_the_other_way_round() {
-    let one = [&["--report", "page.html"][..], &["--shrink", "story"], &["--log"], &["--print-schedule"]];
+    let one =
+        [&["--report", "page.html"][..], &["--shrink", "story"], &["--log"], &["--at", "1s"], &["--print-schedule"]];
     let many = [&["--jobs", "2"][..], &["--keep-going"], &["--strict"], &["--seeds", "0..2"], &["--merge", "a"]];
     let ranges = one.into_iter().map(|option| (["--seeds", "0..2"], option));
     let seeds = many.into_iter().map(|option| (["--seed", "1"], option));
@@ -243,6 +244,21 @@ fn a_run_without_a_violation_has_a_page() {
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert!(fs::read_to_string(&path).expect("written").contains(r#""violation":null"#));
     fs::remove_file(path).expect("just written");
+}
+
+#[test]
+fn a_moment_needs_a_unit_and_a_kind_with_events() {
+    refused(&["--seed", "1", "--at", "2.1"], "expected a time with its unit, such as 2.1s");
+    refused(&["--seed", "1", "--at", "2.1s", "exercise/v2-history"], "has no events, which --at needs");
+}
+
+#[test]
+#[ignore = "slow: simulates a long run"]
+fn a_moment_after_the_end_shows_the_last_one() {
+    let output = run(&["--seed", "1", "--members", "1", "--faults", "none", "--at", "9h"]);
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert_eq!(output.status.code(), Some(0), "{text}");
+    assert!(text.contains("when the run ends:") && text.contains("leader in term") && text.contains("SCA t"), "{text}");
 }
 
 #[cfg(not(feature = "marks"))]

@@ -22,7 +22,7 @@ Examples:
   quorate-sim search --schedule FILE       Run your scenario with many seeds
 
 Usage: quorate-sim search [KIND...] [--minutes M | --seeds A..B] [--shard I/N]
-       quorate-sim --seed N [KIND] [--schedule FILE] [--log] [--report FILE]
+       quorate-sim --seed N [KIND] [--schedule FILE] [--log] [--at TIME]
 
 Simulates Quorate clusters with faults, and checks their guarantees.
 
@@ -168,8 +168,12 @@ pub(crate) struct SeedArguments {
     /// Write the run to this file as an HTML page. If `--shrink` found a shorter run, the page shows that run
     #[arg(long, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,
+    /// Print the members, their logs and the nearby events at this simulated time, such as 2.1s. With `--report`, the page
+    /// opens there. If `--shrink` found a shorter run, the time refers to that run
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub(crate) at: Option<Nanos>,
     /// Print the schedule (settings, faults and any client script) and exit without running it
-    #[arg(long, conflicts_with_all = ["check", "log", "shrink", "report", "json", "junit"])]
+    #[arg(long, conflicts_with_all = ["check", "log", "shrink", "report", "at", "json", "junit"])]
     pub(crate) print_schedule: bool,
     /// If the run fails, search for a shorter run that fails in the same way, and write its schedule to this file
     #[arg(long, value_name = "FILE")]
@@ -359,6 +363,10 @@ fn positive_minutes(text: &str) -> Result<Duration, &'static str> {
 fn commit(text: &str) -> Result<u64, &'static str> {
     let digits = text.get(..7).filter(|_| text.bytes().all(|byte| byte.is_ascii_hexdigit()));
     digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()).ok_or("expected at least 7 hexadecimal digits")
+}
+
+fn time(text: &str) -> Result<Nanos, &'static str> {
+    parse_span(text).ok_or("expected a time with its unit, such as 2.1s or 350ms")
 }
 
 fn variant(text: &str) -> Result<Variant, &'static str> {

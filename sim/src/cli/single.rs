@@ -1,4 +1,4 @@
-//! `--seed`: runs one seed, and explains a failure with `--shrink` and `--report`.
+//! `--seed`: runs one seed, and explains a failure with `--shrink`, `--report` and `--at`.
 
 #![expect(clippy::disallowed_types, reason = "the wall time of a run is not part of the simulation")]
 
@@ -17,6 +17,7 @@ use super::schedule_file::ScheduleFile;
 use super::{commit, determinism, shrink};
 use crate::devices::time::{MILLI, SECOND};
 use crate::explain::page::page;
+use crate::explain::view::View;
 use crate::modes::kinds::Kind;
 use crate::modes::report::{Recording, Report};
 use crate::plan::scheduler::Scheduler;
@@ -86,13 +87,15 @@ pub(super) fn run(
 
 /// Fails if a flag does not fit the kind or names an unwritable file. A run can take long, so this comes first.
 fn check_flags(arguments: &RunArguments, run: &Run<'_>) -> anyhow::Result<()> {
-    let SeedArguments { log, report, shrink, variant, .. } = &arguments.single;
+    let SeedArguments { log, report, at, shrink, variant, .. } = &arguments.single;
     for (flag, is_given) in [("--shrink", shrink.is_some()), ("--variant", variant.is_some())] {
         if is_given {
             run.required_plan(flag)?;
         }
     }
-    for (flag, is_given) in [("--log", *log), ("--report", report.is_some()), ("--check", arguments.check)] {
+    for (flag, is_given) in
+        [("--log", *log), ("--report", report.is_some()), ("--at", at.is_some()), ("--check", arguments.check)]
+    {
         anyhow::ensure!(
             !is_given || run.kind.has_trace(),
             "the test `{}` has no events, which {flag} needs",
@@ -146,7 +149,7 @@ fn print_run(
     Ok(())
 }
 
-/// Carries out `--shrink` and `--report`. The report shows the shrunk run if there is one.
+/// Carries out `--shrink`, `--at` and `--report`. The last two show the shrunk run if there is one.
 fn explain(arguments: &RunArguments, run: &Run<'_>, report: &Report, out: &mut impl Write) -> anyhow::Result<()> {
     let (flags, mut plan, cpu_seconds) =
         (&arguments.single, run.plan()?, arguments.shrink_cpu.unwrap_or(SHRINK_CPU_SECONDS));
@@ -156,8 +159,16 @@ fn explain(arguments: &RunArguments, run: &Run<'_>, report: &Report, out: &mut i
         writeln!(out, "again: {}", run.shrunk_command(path))?;
         *setup = shrunk.setup;
     }
+    if flags.at.is_none() && flags.report.is_none() {
+        return Ok(());
+    }
+    let (replayed, scheduler) = replay(run, plan)?;
+    let (setup, view) = view(&replayed)?;
+    if let Some(at) = flags.at {
+        writeln!(out, "\n{}", view.text_at(at))?;
+    }
     if let Some(path) = &flags.report {
-        let (_, html) = draw(run, plan)?;
+        let html = page(scheduler, setup, &replayed, &view, flags.at);
         fs::write(path, html).with_context(|| format!("writing {}", path.display()))?;
         writeln!(out, "report: {}", path.display())?;
     }
@@ -166,12 +177,22 @@ fn explain(arguments: &RunArguments, run: &Run<'_>, report: &Report, out: &mut i
 
 /// Repeats `run` to record its timeline, and returns its report and its HTML page. `plan` replaces the run's own.
 pub(super) fn draw(run: &Run<'_>, plan: Option<(Setup, Scheduler)>) -> anyhow::Result<(Report, String)> {
-    let recording = Recording { timeline: true, frames: true, ..Recording::default() };
-    let (report, scheduler) = match plan {
-        Some((setup, scheduler)) => (scheduler.run_recorded(setup, recording), scheduler),
-        None => (run.perform(recording)?, run.scheduler()?),
-    };
-    let (setup, timeline) = report.setup.as_ref().zip(report.timeline.as_ref()).context("the run has no timeline")?;
-    let html = page(scheduler, setup, &report, timeline);
+    let (report, scheduler) = replay(run, plan)?;
+    let (setup, view) = view(&report)?;
+    let html = page(scheduler, setup, &report, &view, None);
     Ok((report, html))
+}
+
+/// Repeats `run`, or `plan` if there is one, and records everything that a view needs.
+fn replay(run: &Run<'_>, plan: Option<(Setup, Scheduler)>) -> anyhow::Result<(Report, Scheduler)> {
+    Ok(match plan {
+        Some((setup, scheduler)) => (scheduler.run_recorded(setup, Recording::FOR_VIEW), scheduler),
+        None => (run.perform(Recording::FOR_VIEW)?, run.scheduler()?),
+    })
+}
+
+fn view(report: &Report) -> anyhow::Result<(&Setup, View<'_>)> {
+    let recorded = report.setup.as_ref().zip(report.timeline.as_ref());
+    let view = recorded.and_then(|(setup, timeline)| Some((setup, View::new(setup, report, timeline, &[])?)));
+    view.context("the run has no timeline")
 }

@@ -66,6 +66,25 @@ pub(crate) fn describe(bytes: &Bytes) -> String {
     }
 }
 
+/// Describes a frame for the timeline. A report shows the commands in the logs, so this names only their indexes.
+pub(crate) fn describe_briefly(bytes: &Bytes) -> String {
+    match codec::decode::<PeerMessage>(bytes.clone()) {
+        Ok(PeerMessage::Raft(Message {
+            term, body: Body::Append { prev_index, prev_term, entries, commit }, ..
+        })) => {
+            let indexes = match &entries[..] {
+                [] => "none".into(),
+                [only] => only.index.to_string(),
+                [first, .., last] => format!("{}..{}", first.index, last.index),
+            };
+            format!("Append term={term} prev={prev_index}@{prev_term} entries={indexes} commit={commit}")
+        }
+        Ok(PeerMessage::Forward { commands, .. }) => format!("Forward commands={}", commands.len()),
+        Ok(PeerMessage::Hashes { hashes, .. }) => format!("Hashes count={}", hashes.len()),
+        _ => describe(bytes),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_core::entry::{Configuration, Entry, Payload};

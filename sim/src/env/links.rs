@@ -137,6 +137,7 @@ impl Env {
 
     /// Sends `answer` to the client of `call`.
     pub(crate) fn send_answer(&mut self, now: Nanos, call: CallId, answer: Answer) {
+        self.recorder.note_answer(now, call, &answer);
         let (link, at) = self.reply_arrival(now, call.client);
         self.events.push(at, queue::client(link, 1), Event::Answer { call, answer });
     }

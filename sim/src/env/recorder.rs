@@ -28,13 +28,19 @@ pub(crate) struct Recording {
     pub timeline: bool,
     /// In the timeline, the messages between members too.
     pub frames: bool,
+    /// In the timeline, each member's state and log after every event too.
+    pub states: bool,
 }
 
 impl Recording {
+    /// Everything that the report and `--at` show.
+    pub(crate) const FOR_VIEW: Self =
+        Self { log: false, client_actions: false, timeline: true, frames: true, states: true };
+
     /// An empty timeline, if one is to be recorded.
     #[must_use]
     pub(crate) fn timeline(self) -> Option<Timeline> {
-        self.timeline.then(|| Timeline::new(self.frames))
+        self.timeline.then(|| Timeline::new(self.frames, self.states))
     }
 }
 
@@ -169,10 +175,11 @@ impl Env {
         let (role, recovery_state) = (role_name(status.role), recovery_state_name(status.recovery_state));
         let (term, commit) = (status.term.0, status.commit.0);
         timeline.record_status(now, member, TimelineEvent::Status { member, role, recovery_state, term, commit });
+        self.note_states(now);
     }
 }
 
-fn role_name(role: Role) -> &'static str {
+pub(super) fn role_name(role: Role) -> &'static str {
     match role {
         Role::Follower => "Follower",
         Role::PreCandidate => "PreCandidate",

@@ -3,6 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use quorate_core::LeaseId;
+use quorate_member::rpc::Rpc;
+
+use super::member::CallId;
+use super::states::States;
 use crate::devices::name::{Name, Roster};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 
@@ -13,8 +18,12 @@ pub(crate) struct Timeline {
     pub events: Vec<TimedEvent>,
     /// Whether messages between members are included. They are most of the events.
     pub with_frames: bool,
+    /// The members' states and logs, if they are recorded.
+    pub(crate) states: Option<Box<States>>,
     /// The last recorded status of each member.
-    statuses: BTreeMap<usize, TimedEvent>,
+    pub(super) statuses: BTreeMap<usize, TimedEvent>,
+    /// The member and the method of each call that has arrived and has no answer yet, by its client and number.
+    pub(super) open_calls: BTreeMap<(usize, u64), (usize, Rpc)>,
 }
 
 /// An event and its time.
@@ -40,6 +49,12 @@ pub(crate) enum TimelineEvent {
     Status { member: usize, role: &'static str, recovery_state: &'static str, term: u64, commit: u64 },
     /// A member sent a message. `arrives` is `None` if it is lost.
     Frame { from: usize, to: usize, arrives: Option<Nanos>, text: String },
+    /// A running member received a message.
+    FrameArrived { from: usize, to: usize, text: String },
+    /// A request reached its member. It may be about a lease.
+    RequestArrived { call: CallId, member: usize, lease: Option<LeaseId>, text: String },
+    /// A member answered a request.
+    AnswerSent { call: CallId, member: usize, text: String },
     /// A client sent a request.
     RequestSent { client: usize, call: u64, member: usize, text: String },
     /// A client got a response, or gave up.
@@ -66,8 +81,8 @@ pub(crate) fn describe_trial(name: &str, steps: &[String]) -> String {
 impl Timeline {
     /// An empty timeline.
     #[must_use]
-    pub(crate) fn new(with_frames: bool) -> Self {
-        Self { with_frames, ..Self::default() }
+    pub(crate) fn new(with_frames: bool, with_states: bool) -> Self {
+        Self { with_frames, states: with_states.then(Box::default), ..Self::default() }
     }
 
     /// Records a status if it differs from the last one; if only the commit index does, every 100 ms at most.
@@ -97,12 +112,16 @@ impl Timeline {
 
     /// Shows the members in all texts by their names.
     pub(crate) fn rename_members(&mut self, roster: &Roster) {
+        self.states.iter_mut().for_each(|states| states.roster = roster.clone());
         for TimedEvent { event, .. } in &mut self.events {
             match event {
                 TimelineEvent::Fault { text, .. }
                 | TimelineEvent::Started { text, .. }
                 | TimelineEvent::Died { text, .. }
                 | TimelineEvent::Frame { text, .. }
+                | TimelineEvent::FrameArrived { text, .. }
+                | TimelineEvent::RequestArrived { text, .. }
+                | TimelineEvent::AnswerSent { text, .. }
                 | TimelineEvent::RequestSent { text, .. }
                 | TimelineEvent::RequestEnded { text, .. }
                 | TimelineEvent::Watch { text, .. } => *text = roster.rename(text),
@@ -148,9 +167,12 @@ impl Timeline {
                 TimelineEvent::Watch { client, text } => (format!("watcher {client}"), text.clone()),
                 TimelineEvent::Skipped { text } => ("nemesis".into(), format!("skipped: {text}")),
                 TimelineEvent::TrialFailed { name, steps } => ("trial".into(), describe_trial(name, steps)),
-                TimelineEvent::Status { .. } | TimelineEvent::Frame { .. } | TimelineEvent::RequestEnded { .. } => {
-                    continue;
-                }
+                TimelineEvent::Status { .. }
+                | TimelineEvent::Frame { .. }
+                | TimelineEvent::FrameArrived { .. }
+                | TimelineEvent::RequestArrived { .. }
+                | TimelineEvent::AnswerSent { .. }
+                | TimelineEvent::RequestEnded { .. } => continue,
             };
             let mut line = String::new();
             write!(line, "{:>12}  {who:<10} {text}", seconds(*at)).expect("writing to a string");

@@ -1,75 +1,67 @@
-//! Renders a run as a self-contained HTML page that works offline.
+//! Renders the [view](super::view) of a run as a self-contained HTML page that works offline.
 //!
-//! `page/page.html` is the template, with a placeholder for the run's data. The page shows all data as text, so keys
-//! and values that clients wrote are never interpreted as markup.
+//! `page/page.html` is the template, with placeholders for the styles, the scripts and the run's data. The page shows all
+//! data as text, so keys and values that clients wrote are never interpreted as markup. `ci/console/report.test.js` tests
+//! the page in a browser.
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::devices::name::Name;
-use crate::devices::time::{MICRO, Nanos};
-use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent, describe_trial};
-use crate::explain::story::{explain_fault, promise};
+use crate::devices::time::Nanos;
+use crate::explain::story::promise;
+use crate::explain::view::events::{Event, Kind, Mark};
+use crate::explain::view::moment::{Replay, Row};
+use crate::explain::view::{Span, View, micros};
 use crate::modes::report::Report;
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
+mod excerpt;
+
+use excerpt::Quota;
+
 /// The template.
 const TEMPLATE: &str = include_str!("page/page.html");
-/// The console's style sheets and logo, each with the text in the template that it replaces. The files are links, because
-/// a package cannot include files from outside its directory.
-const CONSOLE: [(&str, &str); 3] = [
+/// The parts of the page, each with the text in the template that it replaces. The first three are links to the console's
+/// files, because a package cannot include files from outside its directory.
+const PARTS: [(&str, &str); 8] = [
     ("/*THEME*/", include_str!("page/theme.css")),
     ("/*CONTROLS*/", include_str!("page/controls.css")),
     ("<!--LOGO-->", include_str!("page/logo.svg")),
+    ("/*REPORT*/", include_str!("page/report.css")),
+    ("/*SHARED*/", include_str!("page/shared.js")),
+    ("/*CHART*/", include_str!("page/chart.js")),
+    ("/*MOMENT*/", include_str!("page/moment.js")),
+    ("/*MAIN*/", include_str!("page/main.js")),
 ];
 /// The text in the template that the run's data replaces.
 const PLACEHOLDER: &str = "/*DATA*/";
-/// The maximum number of messages on the page. The latest messages are kept.
-const FRAMES_MAX: usize = 40_000;
 
-/// Renders the page for a run.
+/// The events on the page. Each of them is a step of the cursor, and needs a moment.
+const EVENTS: Quota = Quota { near: 12_000, notable: 1_000, spread: 500 };
+/// The bars of each kind on the timeline: requests, faults, and the spans of a member.
+const BARS: Quota = Quota { near: 5_000, notable: 100, spread: 5_000 };
+
+/// Renders the page for a run. It opens at the time `at`, or else at the first key event of the violation.
 #[must_use]
-pub(crate) fn page(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline) -> String {
-    page_with_log(scheduler, setup, report, timeline, &[])
-}
-
-/// A line of the log of an application that ran in the simulation.
-#[cfg_attr(not(all(madsim, feature = "grpc")), allow(dead_code, reason = "only `Chaos` records a log"))]
-pub(crate) struct LogLine {
-    pub(crate) at: Nanos,
-    pub(crate) source: String,
-    pub(crate) text: String,
-}
-
-/// Renders the page for a run, with an application's log next to the faults.
-pub(crate) fn page_with_log(
-    scheduler: Scheduler,
-    setup: &Setup,
-    report: &Report,
-    timeline: &Timeline,
-    log: &[LogLine],
-) -> String {
-    let mut data = data(scheduler, setup, report, timeline);
-    data["log"] = log.iter().map(|line| json!({"t": micros(line.at), "who": line.source, "text": line.text})).collect();
-    data["end"] = json!(data["end"].as_u64().max(log.last().map(|line| micros(line.at))));
-    let page = CONSOLE.iter().fold(TEMPLATE.to_owned(), |page, (place, text)| page.replacen(place, text, 1));
+pub(crate) fn page(scheduler: Scheduler, setup: &Setup, report: &Report, view: &View<'_>, at: Option<Nanos>) -> String {
+    let mut data = excerpt_of(view, at);
+    data["title"] = title(scheduler, setup).into();
+    data["settings"] = setup.to_text(Some(scheduler)).into();
+    data["totals"] =
+        json!({"faults": report.totals.faults, "starts": report.totals.starts, "requests": view.requests.len()});
+    data["violation"] = json!(report.violation.as_ref().map(|(it, at)| {
+        json!({
+            "t": micros(*at), "oracle": it.oracle, "text": it.description(), "promise": promise(it),
+            "class": it.class().to_string(), "meaning": it.class().meaning(),
+        })
+    }));
+    let page = PARTS.iter().fold(TEMPLATE.to_owned(), |page, (place, text)| page.replacen(place, text, 1));
     // In a script element, only `<` could end the element or begin a comment.
     page.replacen(PLACEHOLDER, &data.to_string().replace('<', "\\u003c"), 1)
-}
-
-/// A request and, once it has ended, when and how.
-struct Request {
-    at: Nanos,
-    client: usize,
-    member: usize,
-    text: String,
-    end: Option<(Nanos, String)>,
-}
-
-fn micros(at: Nanos) -> u64 {
-    at / MICRO
 }
 
 fn title(scheduler: Scheduler, setup: &Setup) -> String {
@@ -79,117 +71,117 @@ fn title(scheduler: Scheduler, setup: &Setup) -> String {
     format!("Seed {}: {members}{mode}, {clients}, scheduler {scheduler}", setup.seed)
 }
 
-fn data(scheduler: Scheduler, setup: &Setup, report: &Report, timeline: &Timeline) -> Value {
-    let (mut faults, mut members, mut watches, mut frames) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let mut requests: Vec<Request> = Vec::new();
-    let mut pending: BTreeMap<(usize, u64), usize> = BTreeMap::new();
-    let mut last_status: BTreeMap<usize, (&str, &str, u64)> = BTreeMap::new();
-    let mut end = report.violation.as_ref().map_or(0, |(_, at)| *at).max(report.totals.simulated_nanos);
-    for TimedEvent { at, event } in &timeline.events {
-        let t = micros(*at);
-        end = end.max(*at);
-        match event {
-            TimelineEvent::Fault { text, members, until } => {
-                let fault = explain_fault(text);
-                // Healing ends the faults of the schedule.
-                let until = micros(if *at < setup.duration { setup.duration.min(*until) } else { *until });
-                faults.push(json!({"t": t, "source": text, "plain": fault, "members": members, "until": until}));
-            }
-            TimelineEvent::Started { member, text } => {
-                members.push(json!({"t": t, "k": "started", "m": member, "text": text}));
-            }
-            TimelineEvent::Died { member, text } => {
-                members.push(json!({"t": t, "k": "died", "m": member, "text": text}));
-            }
-            TimelineEvent::Status { member, role, recovery_state, term, commit } => {
-                let status = (*role, *recovery_state, *term);
-                let is_new = last_status.insert(*member, status) != Some(status);
-                members.push(json!({
-                    "t": t, "k": "status", "m": member, "role": role, "recovery_state": recovery_state, "term": term,
-                    "commit": commit, "isNew": is_new,
-                }));
-            }
-            TimelineEvent::Frame { from, to, arrives, text } => frames.push((*at, *from, *to, *arrives, text)),
-            TimelineEvent::RequestSent { client, call, member, text } => {
-                pending.insert((*client, *call), requests.len());
-                requests.push(Request { at: *at, client: *client, member: *member, text: text.clone(), end: None });
-            }
-            TimelineEvent::RequestEnded { client, call, text } => {
-                if let Some(number) = pending.remove(&(*client, *call)) {
-                    requests[number].end = Some((*at, text.clone()));
-                }
-            }
-            TimelineEvent::Skipped { .. } => {}
-            TimelineEvent::TrialFailed { name, steps } => {
-                let text = format!("runs a trial on disks of its own: {}", describe_trial(name, steps));
-                faults.push(json!({"t": t, "source": text, "plain": null, "members": 0, "until": t, "isTrial": true}));
-            }
-            TimelineEvent::Watch { client, text } => watches.push(json!({"t": t, "client": client, "text": text})),
-        }
+/// An event on the page.
+#[derive(Serialize)]
+struct Step<'a> {
+    #[serde(flatten)]
+    event: &'a Event,
+    /// A position in the list of moments.
+    moment: usize,
+    /// The number of events just before this one that the page leaves out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted: Option<usize>,
+}
+
+/// Returns as much of `view` as a page can hold. It is complete around `at` and the key events.
+fn excerpt_of(view: &View<'_>, at: Option<Nanos>) -> Value {
+    let key_events = view.key_events();
+    let mut anchors = Vec::from_iter(at.into_iter().chain(key_events.iter().map(|event| event.at)));
+    let opening = anchors.first().copied().unwrap_or(0);
+    anchors.push(opening);
+
+    // Successive moments share most of their parts, so the page has each distinct part once.
+    let (mut cards, mut cells, mut rows, mut moments) = (Table::new(), Table::new(), Table::new(), Table::new());
+    let mut replay = Replay::new(view);
+    let is_notable =
+        |event: &Event| event.mark != Mark::None || matches!(event.kind, Kind::Fault | Kind::Log | Kind::Member);
+    let mut steps = Vec::new();
+    let mut next = 0;
+    for position in EVENTS.choose(&view.events, &anchors, |event| (event.at, is_notable(event))) {
+        let event = &view.events[position];
+        let moment = replay.moment(event.at);
+        let card_ids = Vec::from_iter(moment.cards.into_iter().map(|card| cards.add(card)));
+        let row_ids = Vec::from_iter(moment.rows.into_iter().map(|Row { index, differs, is_marked, cells: own }| {
+            let cells = own.into_iter().map(|cell| cell.map(|cell| cells.add(cell))).collect();
+            rows.add(Row { index, differs, is_marked, cells })
+        }));
+        let moment = moments.add((card_ids, row_ids, moment.faults));
+        steps.push(Step { event, moment, omitted: Some(position - next).filter(|count| *count > 0) });
+        next = position + 1;
     }
-    let kept = &frames[frames.len().saturating_sub(FRAMES_MAX)..];
-    let frames_from = if kept.len() < frames.len() { kept.first().map_or(0, |(at, ..)| *at) } else { 0 };
-    let frame = |(at, from, to, arrives, text): &(Nanos, usize, usize, Option<Nanos>, &String)| json!({"t": micros(*at), "f": from, "o": to, "a": arrives.map(micros), "text": text});
-    let request = |request: &Request| {
-        let (end, outcome) = request.end.as_ref().map_or((None, ""), |(at, text)| (Some(micros(*at)), text));
-        let Request { at, client, member, text, .. } = request;
-        json!({
-            "t": micros(*at), "client": client, "member": member, "text": text, "end": end, "outcome": outcome,
-        })
-    };
-    let violation = report.violation.as_ref().map(|(it, at)| {
-        json!({
-            "t": micros(*at), "oracle": it.oracle, "text": it.description(), "promise": promise(it),
-            "class": it.class().to_string(), "meaning": it.class().meaning(),
-        })
-    });
+
+    let spans = view.spans.iter().map(|spans| bars(spans, &anchors, |span: &Span| (span.from, false)));
     json!({
-        "title": title(scheduler, setup),
-        "settings": setup.to_text(Some(scheduler)),
-        "totals": BTreeMap::from_iter(report.totals.labelled()),
-        "lanes": (0..setup.machines()).map(|member| Name(member).to_string()).collect::<Vec<_>>(),
-        "end": micros(end).max(1),
-        "violation": violation,
-        "faults": faults,
-        "members": members,
-        "watches": watches,
-        "requests": requests.iter().map(request).collect::<Vec<_>>(),
-        "frames": kept.iter().map(frame).collect::<Vec<_>>(),
-        "framesFrom": micros(frames_from),
+        "lanes": (0..view.spans.len()).map(|member| Name(member).to_string()).collect::<Vec<_>>(),
+        "end": micros(view.end),
+        "opening": micros(opening),
+        "spans": spans.collect::<Vec<_>>(),
+        "faults": bars(&view.faults, &anchors, |fault| (fault.at, false)),
+        "requests": bars(&view.requests, &anchors, |request| (request.at, request.is_marked)),
+        "keyEvents": key_events,
+        "events": steps,
+        "moments": moments.into_list(),
+        "cards": cards.into_list(),
+        "rows": rows.into_list(),
+        "cells": cells.into_list(),
     })
+}
+
+fn bars<'a, T>(all: &'a [T], anchors: &[Nanos], describe: impl Fn(&T) -> (Nanos, bool)) -> Vec<&'a T> {
+    BARS.choose(all, anchors, describe).into_iter().map(|position| &all[position]).collect()
+}
+
+/// Numbers distinct values in the order in which they are added.
+struct Table<T>(BTreeMap<T, usize>);
+
+impl<T: Ord> Table<T> {
+    fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    fn add(&mut self, value: T) -> usize {
+        let next = self.0.len();
+        *self.0.entry(value).or_insert(next)
+    }
+
+    fn into_list(self) -> Vec<T> {
+        let mut numbered = Vec::from_iter(self.0);
+        numbered.sort_unstable_by_key(|(_, number)| *number);
+        numbered.into_iter().map(|(value, _)| value).collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::devices::time::SECOND;
+    use crate::env::timeline::{TimedEvent, TimelineEvent};
     use crate::modes::report::Recording;
 
     #[test]
     #[ignore = "slow: simulates a long run"]
-    fn a_page_needs_no_network_and_its_data_cannot_become_markup() {
+    fn a_page_is_bounded_and_needs_no_network_and_its_data_cannot_become_markup() {
         let setup = Setup::draw(2, Some(10 * SECOND));
-        let keep = Recording { timeline: true, frames: true, ..Recording::default() };
-        let report = Scheduler::Queue.run_recorded(setup.clone(), keep);
+        let report = Scheduler::Queue.run_recorded(setup.clone(), Recording::FOR_VIEW);
         let mut timeline = report.timeline.clone().expect("asked for");
         let text = "put </script><!--<script> \u{2028}\"'".to_owned();
-        timeline
-            .events
-            .push(TimedEvent { at: 1, event: TimelineEvent::RequestSent { client: 0, call: 0, member: 0, text } });
-        let page = page(Scheduler::Queue, &setup, &report, &timeline);
+        let event = TimelineEvent::RequestSent { client: 0, call: 0, member: 0, text };
+        timeline.events.insert(0, TimedEvent { at: 0, event });
+        let view = View::new(&setup, &report, &timeline, &[]).expect("it has states");
+        let page = page(Scheduler::Queue, &setup, &report, &view, Some(5 * SECOND));
         assert_eq!(page.matches("</script>").count(), 2, "the data's element and the page's own");
         assert!(!page.contains("<!--"));
-        assert!(
-            ["http", "src=", "href=", "import", "fetch"].iter().all(|it| !TEMPLATE.contains(it)),
-            "it needs no network"
-        );
+        let own = PARTS[3..].iter().map(|(_, text)| *text).chain([TEMPLATE]).collect::<String>();
+        assert!(["http", "src=", "href=", "import", "fetch"].iter().all(|it| !own.contains(it)), "it needs no network");
         let from = page.find("id=\"data\">").expect("its element") + 10;
         let to = from + page[from..].find("</script>").expect("its end");
         let data: Value = serde_json::from_str(&page[from..to]).expect("JSON");
         assert_eq!(data["lanes"].as_array().map(Vec::len), Some(setup.machines()));
-        for list in ["faults", "members", "watches", "requests", "frames"] {
+        for list in ["faults", "spans", "requests", "events", "moments", "cards", "rows", "cells"] {
             assert!(data[list].as_array().is_some_and(|list| !list.is_empty()), "{list}");
         }
         assert!(data["requests"].to_string().contains("<!--<script>"));
+        assert!(view.events.len() > 2 * EVENTS.near, "only {} events", view.events.len());
+        assert!(page.len() < 12 << 20, "{} bytes", page.len());
     }
 }

@@ -76,7 +76,8 @@ fn lines(timeline: &Timeline, healed: Nanos, until: Nanos) -> Vec<(Weight, Strin
     lines
 }
 
-fn describe_fault(text: &str, span: Nanos) -> String {
+/// Describes a fault of the timeline, which lasts for `span`.
+pub(super) fn describe_fault(text: &str, span: Nanos) -> String {
     match (explain_fault(text), span) {
         (Some(plain), 0) => plain,
         (Some(plain), _) => format!("{plain} for {}", format_seconds(span)),
@@ -85,7 +86,7 @@ fn describe_fault(text: &str, span: Nanos) -> String {
 }
 
 /// Describes the fault that a timeline names by its line in a schedule file. Returns `None` for any other text.
-pub(super) fn explain_fault(text: &str) -> Option<String> {
+fn explain_fault(text: &str) -> Option<String> {
     format!("0us {text}").parse::<ScheduledFault>().ok().map(|it| it.fault.explain())
 }
 

@@ -47,6 +47,7 @@ impl Host<'_> {
         match &mut self.env.machines[member].process {
             None => self.env.send_answer(now, call, Err(CallError::Refused)),
             Some(process) => {
+                self.env.recorder.note_arrival(now, member, call, rpc, &bytes);
                 if rpc == Rpc::LeaseKeepAlive {
                     let request: pb::LeaseKeepAliveRequest = wire::message(bytes.clone());
                     self.oracles.leases.observe_renewal(member, Requester::of(call), LeaseId(request.id));

@@ -11,10 +11,11 @@ use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos};
 use crate::devices::trace::Kind;
 use crate::env::event::{Event, LinkEvent, queue};
-use crate::env::frames::{Summary, describe};
+use crate::env::frames::{Summary, describe, describe_briefly};
 use crate::env::machine::CrashKind;
 use crate::env::member::Actions;
 use crate::env::situations::Situation;
+use crate::env::timeline::TimelineEvent;
 use crate::nemesis::former_member::FormerMember;
 use crate::nemesis::stragglers::awaits_admission;
 use crate::oracles::lost_state::is_excluded_by_cluster;
@@ -50,6 +51,11 @@ impl Host<'_> {
             .trace
             .event(now, Kind::Input, to, from as u64, &bytes, || format!("<- {from} {text}", from = Name(from)));
         if self.env.machines[to].process.is_some() {
+            self.env.recorder.note_frame(now, || TimelineEvent::FrameArrived {
+                from,
+                to,
+                text: describe_briefly(&bytes),
+            });
             let summary = Summary::of(&bytes);
             self.oracles.check_frame(self.env, now, to, sender, &summary)?;
             self.nemesis.late_frames.after_receiving(self.env, now, to, &summary);

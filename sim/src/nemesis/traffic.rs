@@ -9,7 +9,7 @@ use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{FrameInFlight, queue};
-use crate::env::frames::{Summary, describe};
+use crate::env::frames::{Summary, describe, describe_briefly};
 use crate::env::timeline::TimelineEvent;
 use crate::oracles::{Oracles, Verdict};
 
@@ -34,7 +34,7 @@ pub(crate) fn send_frame(
     env.trace.event(now, Kind::Network, from, arrives.unwrap_or(0), &bytes, || {
         format!("-> {to} {} {text}", if arrives.is_some() { "sent" } else { "lost" }, to = Name(to))
     });
-    env.recorder.note_frame(now, || TimelineEvent::Frame { from, to, arrives, text: describe(&bytes) });
+    env.recorder.note_frame(now, || TimelineEvent::Frame { from, to, arrives, text: describe_briefly(&bytes) });
     let epoch = env.machines[from].epoch;
     let clock = oracles.reads.as_ref().map(|reads| reads.clock(now, from)).unwrap_or_default();
     env.totals.frames += 1;

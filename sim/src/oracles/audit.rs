@@ -25,11 +25,12 @@ use quorate_jepsen::history::Op;
 use quorate_member::status::Status;
 use window::Window;
 
+use super::evidence::Clue;
 use super::reference::{Reference, Session};
 use super::{Class, Oracle, Verdict};
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;
-use crate::env::member::{WatchDecision, WatchDelivery, WatchRevocation};
+use crate::env::member::{CallId, WatchDecision, WatchDelivery, WatchRevocation};
 pub(crate) use crate::env::totals::AuditCounters as Counters;
 use crate::plan::wire::{self, is_prefix_refusal};
 use crate::plan::workload::Token;
@@ -265,7 +266,12 @@ impl Audit {
                 answer.as_ref().map_or_else(|status| status.message.clone(), |_| "with success".into()),
                 call.request,
                 call.token.as_ref().map(|token| window.reference.session(token).map(|session| &session.user)), member = Name(member));
-            if what == window::STALE { Oracle::Reads.violation(text) } else { Oracle::Audit.violation(text).with_class(class) }
+            let clues = [Clue::Member(member), Clue::Call(CallId { client, call: number })];
+            if what == window::STALE {
+                Oracle::Reads.violation(text).involving(clues).involving([Clue::Entry(committed)])
+            } else {
+                Oracle::Audit.violation(text).with_class(class).involving(clues)
+            }
         })?;
         self.count(reference, &call, applied, answer);
         Ok(())

@@ -19,6 +19,7 @@ use quorate_core::raft::{MatchIndex, Raft, Role, Status};
 use quorate_core::store::io::Applied;
 use quorate_core::{LogIndex, NodeId, Term};
 
+use super::evidence::Clue;
 use super::rules::size;
 use super::sequence::Sequence;
 use super::{Oracle, Verdict};
@@ -108,12 +109,14 @@ impl Consensus {
         if leader == id {
             return Ok(());
         }
-        Err(Oracle::Leader.violation(format!(
-            "{first} and {member} both lead term {}",
-            status.term,
-            first = Name(first),
-            member = Name(member)
-        )))
+        Err(Oracle::Leader
+            .violation(format!(
+                "{first} and {member} both lead term {}",
+                status.term,
+                first = Name(first),
+                member = Name(member)
+            ))
+            .involving([Clue::Member(first), Clue::Member(member), Clue::Term(status.term)]))
     }
 
     /// Checks the state of a member that starts with all entries up to `applied`.
@@ -149,10 +152,11 @@ impl Consensus {
     pub(crate) fn check_commit(&mut self, member: usize, term: Term, entries: &[Entry]) -> Verdict {
         for entry in entries {
             let expected = self.next.entry(member).or_insert(LogIndex(1));
+            let clues = || [Clue::Member(member), Clue::Entry(entry.index)];
             if entry.index != *expected {
                 let text =
                     format!("{member} applies index {}, expected {expected}", entry.index, member = Name(member));
-                return Err(Oracle::Apply.violation(text));
+                return Err(Oracle::Apply.violation(text).involving(clues()));
             }
             *expected = entry.index.next();
             let digest = digest(entry);
@@ -167,7 +171,10 @@ impl Consensus {
                             entry.term,
                             member = Name(member)
                         );
-                        return Err(Oracle::Committed.violation(text));
+                        return Err(Oracle::Committed
+                            .violation(text)
+                            .involving(clues())
+                            .involving([Clue::Member(known.member)]));
                     }
                 }
                 None if entry.index.0 == self.committed.next() => {
@@ -180,11 +187,11 @@ impl Consensus {
                         entry.index,
                         member = Name(member)
                     );
-                    return Err(Oracle::Committed.violation(text));
+                    return Err(Oracle::Committed.violation(text).involving(clues()));
                 }
                 None => {
                     let text = format!("{member} committed {} after a gap", entry.index, member = Name(member));
-                    return Err(Oracle::Committed.violation(text));
+                    return Err(Oracle::Committed.violation(text).involving(clues()));
                 }
             }
         }
@@ -215,7 +222,8 @@ impl Consensus {
                         known.known_in,
                         member = Name(member)
                     );
-                    return Err(Oracle::Completeness.violation(text));
+                    let clues = [Clue::Member(member), Clue::Entry(index), Clue::Term(term)];
+                    return Err(Oracle::Completeness.violation(text).involving(clues));
                 }
             }
         }
@@ -227,10 +235,11 @@ impl Consensus {
                 entry.term,
                 member = Name(member)
             );
-            return Err(Oracle::Committed.violation(text));
+            return Err(Oracle::Committed.violation(text).involving([Clue::Member(member), Clue::Entry(commit)]));
         }
         for now in raft.match_indexes() {
             let MatchIndex { member: follower, incarnation, index, .. } = now;
+            let clues = |index| [Clue::Member(member), Clue::MemberId(follower), Clue::Entry(index)];
             // The leader resets the match index whenever it hears another incarnation, even an earlier one, whose
             // message is late.
             let is_continued = |it: &MatchIndex| (it.incarnation, it.resets) == (incarnation, now.resets);
@@ -240,7 +249,7 @@ impl Consensus {
                     "in term {term} {member} lowered {follower:?}'s match index from {before} to {index}",
                     member = Name(member)
                 );
-                return Err(Oracle::Matched.violation(text));
+                return Err(Oracle::Matched.violation(text).involving(clues(before)));
             }
             let running = all.iter().flatten().find(|(raft, _)| raft.identity().member == follower);
             let Some((other, log)) = running else { continue };
@@ -253,7 +262,7 @@ impl Consensus {
                     log.last(),
                     member = Name(member)
                 );
-                return Err(Oracle::Matched.violation(text));
+                return Err(Oracle::Matched.violation(text).involving(clues(index)));
             }
         }
         Ok(())
@@ -278,7 +287,7 @@ impl Consensus {
         let next = self.next.entry(member).or_insert(LogIndex(1));
         if index.next() < *next {
             let text = format!("{member} went back from {next} to a snapshot of {index}", member = Name(member));
-            return Err(Oracle::Apply.violation(text));
+            return Err(Oracle::Apply.violation(text).involving([Clue::Member(member), Clue::Entry(index)]));
         }
         *next = index.next();
         Ok(())
@@ -296,7 +305,7 @@ impl Consensus {
         if index > self.last_committed() {
             let text =
                 format!("{member} has the state after {index}, which was never committed", member = Name(member));
-            return Err(Oracle::Committed.violation(text));
+            return Err(Oracle::Committed.violation(text).involving([Clue::Member(member), Clue::Entry(index)]));
         }
         let (other, first) = *self.states.entry(index).or_insert((hash, member));
         if other == hash {
@@ -307,7 +316,7 @@ impl Consensus {
             first = Name(first),
             member = Name(member)
         );
-        Err(Oracle::State.violation(text))
+        Err(Oracle::State.violation(text).involving([Clue::Member(first), Clue::Member(member), Clue::Entry(index)]))
     }
 }
 
@@ -333,7 +342,7 @@ pub(crate) fn check_durable(member: usize, raft: &Raft, log: &DurableLog) -> Ver
         "{member} considers entry {index} of term {term:?} durable, but it is not on disk",
         member = Name(member)
     );
-    Err(Oracle::Durable.violation(text))
+    Err(Oracle::Durable.violation(text).involving([Clue::Member(member), Clue::Entry(index)]))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use quorate_core::store::io::Applied;
 
 use super::catch_up::CatchUps;
 use super::consensus::Consensus;
+use super::evidence::Clue;
 use super::{Oracle, Oracles, Verdict};
 use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos, SECOND};
@@ -161,7 +162,7 @@ pub(crate) fn check_divergence(env: &mut Env, now: Nanos, member: usize, actions
         if damage.diverged_since.is_none_or(|since| index < since) {
             let text =
                 format!("{member} has {ours:016x} after {index}, the majority {theirs:016x}", member = Name(member));
-            return Err(Oracle::State.violation(text));
+            return Err(Oracle::State.violation(text).involving([Clue::Member(member), Clue::Entry(index)]));
         }
         env.trace.event(now, Kind::Member, member, index.0, &[], || {
             format!("detects that its state has diverged by {index}")
@@ -221,7 +222,11 @@ pub(crate) fn check_divergence_detected(
         }
         let text =
             format!("{member} has not detected its divergence since time {} ms", since / MILLI, member = Name(member));
-        return Err(Oracle::Exclusion.suspicion(text));
+        let entry = machine.damage.diverged_since.map(Clue::Entry);
+        return Err(Oracle::Exclusion
+            .suspicion(text)
+            .involving([Clue::Member(member), Clue::WaitedSince(since)])
+            .involving(entry));
     }
     let has_found_out = machine.epoch != epoch || machine.damage.detected_at.is_some();
     env.totals.divergences_detected_in_time += u64::from(has_found_out);

@@ -2,20 +2,13 @@
 //! applied entry. Clients use these fields to detect a wrong cluster or a stale member.
 
 use bytes::Bytes;
-use prost::Message;
-use quorate_api::etcdserverpb as pb;
+use prost::Message as _;
 use quorate_api::quorate::quota::v1::ListQuotasResponse;
 use quorate_core::{NodeId, Term};
 
 use super::{Oracle, Verdict};
 use crate::env::member::CLUSTER;
-
-/// The prefix that all response messages share.
-#[derive(Clone, PartialEq, Message)]
-struct AnyAnswer {
-    #[prost(message, optional, tag = "1")]
-    header: Option<pb::ResponseHeader>,
-}
+use crate::plan::wire::AnyAnswer;
 
 /// Checks an answer of member `id`, whose last applied entry has `term`.
 ///

@@ -8,6 +8,7 @@ use quorate_jepsen::history::History;
 use quorate_jepsen::witness::{Checker, Failure, Watermarks, Witness};
 
 use super::consensus::Consensus;
+use super::evidence::Clue;
 use super::history::ClientHistory;
 use super::{Oracle, Violation, missed_write};
 use crate::devices::time::{Nanos, SECOND};
@@ -103,10 +104,13 @@ impl CheckedPrefix {
         match self.checker.check(&history.recorded) {
             Ok(witness) => Ok(Some(witness)),
             Err(Failure::Violated(violation)) => {
-                let answers = violation.operations.iter().filter_map(|id| history.recorded.find(*id)?.completed);
-                let text =
-                    missed_write::describe(&history.recorded, &violation).unwrap_or_else(|| violation.to_string());
-                Err((Oracle::History.violation(text), answers.map(|answer| answer.time).max()))
+                let operations =
+                    Vec::from_iter(violation.operations.iter().filter_map(|id| history.recorded.find(*id)));
+                let at = operations.iter().filter_map(|operation| Some(operation.completed?.time)).max();
+                let missed = missed_write::find(&history.recorded, &violation);
+                let text = missed.and_then(missed_write::describe).unwrap_or_else(|| violation.to_string());
+                let involved = missed.map_or(operations, Vec::from);
+                Err((Oracle::History.violation(text).involving(involved.into_iter().map(Clue::from)), at))
             }
             Err(Failure::Undecided(_)) => Ok(None),
         }

@@ -16,6 +16,7 @@ use quorate_core::store::LeaseChange;
 use quorate_core::store::io::Applied;
 use quorate_core::{LeaseId, LogIndex, Ttl};
 
+use super::evidence::Clue;
 use super::restored::Restored;
 use super::{Oracle, Verdict, Violation};
 use crate::devices::clock::DRIFT_PPM_MAX;
@@ -93,13 +94,13 @@ impl Leases {
             && !is_reused(id)
         {
             let text = format!("lease {id} was renewed at {sent} although its revocation was answered at {revoked}");
-            return Err(Oracle::Lease.violation(text));
+            return Err(Oracle::Lease.violation(text).involving([Clue::Lease(id)]));
         }
         let lifetime = self.lifetimes.entry(id).or_default();
         if !lifetime.granted.is_empty() && !lifetime.granted.contains(&ttl) {
             let text =
                 format!("lease {id} is reported with a TTL of {ttl} s, but was granted for {:?}", lifetime.granted);
-            return Err(Oracle::Lease.violation(text));
+            return Err(Oracle::Lease.violation(text).involving([Clue::Lease(id)]));
         }
         lifetime.until = lifetime.until.max(sent + by_fastest_clock(ttl));
         self.check_end(id)
@@ -214,7 +215,7 @@ impl Leases {
         let text = format!(
             "a client is told at {now} that lease {id} does not exist, but it was guaranteed to live until {until}"
         );
-        Err(Oracle::Lease.violation(text))
+        Err(Oracle::Lease.violation(text).involving([Clue::Lease(id)]))
     }
 
     /// Returns whether all leases have ended. This covers only leases whose IDs are not reused.
@@ -233,7 +234,7 @@ impl Leases {
             if latest + slack < now {
                 let text =
                     format!("lease {id} is alive at {now}, but must have expired by {latest}, even with clock drift");
-                return Err(Oracle::Lease.suspicion(text));
+                return Err(Oracle::Lease.suspicion(text).involving([Clue::Lease(*id)]));
             }
         }
         Ok(all_ended)
@@ -266,7 +267,8 @@ impl Leases {
             return Ok(());
         }
         Err(Oracle::Lease
-            .violation(format!("lease {id} ended at {ended:?}, but it was guaranteed to live until {until}")))
+            .violation(format!("lease {id} ended at {ended:?}, but it was guaranteed to live until {until}"))
+            .involving([Clue::Lease(id)]))
     }
 }
 

@@ -5,6 +5,7 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::request::{Alarm, AlarmKind};
 use quorate_member::lifecycle::Phase;
 
+use super::evidence::Clue;
 use super::restart::is_listed;
 use super::{Oracle, Oracles, Verdict, Violation};
 use crate::devices::name::Name;
@@ -73,7 +74,8 @@ impl Oracles {
             env.stall_timeout / MILLI,
             members.join("\n  ")
         );
-        Oracle::Liveness.suspicion(text)
+        let since = Clue::WaitedSince(env.events.now().saturating_sub(env.stall_timeout));
+        Oracle::Liveness.suspicion(text).involving(target.map(Clue::Member)).involving([since])
     }
 
     /// Describes a change of the membership, an exclusion, a feature level raise or a start that has not finished.

@@ -23,6 +23,7 @@ use quorate_core::request::{Member, MemberChange};
 use quorate_core::store::Members;
 use quorate_core::{Incarnation, LogIndex, NodeId, Term};
 
+use super::evidence::Clue;
 use super::{Oracle, Verdict};
 use crate::devices::disk::DurableLog;
 use crate::devices::name::Name;
@@ -363,7 +364,7 @@ impl Membership {
             let is_quorum = copies > voters.len() / 2;
             if !is_quorum {
                 let text = format!("{id:?} committed {} with {copies} copies, in term {} of {config}", now.1, now.0);
-                return Err(Oracle::Quorum.violation(text));
+                return Err(Oracle::Quorum.violation(text).involving([Clue::MemberId(id), Clue::Entry(status.commit)]));
             }
         }
         Ok(())

@@ -9,8 +9,8 @@ use crate::plan::{script, wire};
 /// The first line of each such description.
 pub(crate) const HEADLINE: &str = "an acknowledged write is missing from a later answer:";
 
-/// Returns the description of the checker's `violation`, if its answer misses a put that had been acknowledged.
-pub(super) fn describe(history: &History, violation: &Violation) -> Option<String> {
+/// Returns the acknowledged put that an answer in the checker's `violation` misses, and the operation with that answer.
+pub(super) fn find<'a>(history: &'a History, violation: &Violation) -> Option<[&'a Operation; 2]> {
     let late = history.find(*violation.operations.last().filter(|_| violation.rule == Rule::RealTime)?)?;
     let revision = late.response()?.revision();
     // A put creates the revision in its answer, so it has seen only the revisions before that.
@@ -21,6 +21,11 @@ pub(super) fn describe(history: &History, violation: &Violation) -> Option<Strin
             && put.completed.is_some_and(|completed| completed.time < late.invoked.time)
     };
     let put = history.operations().map(|(_, operation)| operation).find(is_missed)?;
+    Some([put, late])
+}
+
+/// Describes the operations that [`find`] has returned.
+pub(super) fn describe([put, late]: [&Operation; 2]) -> Option<String> {
     Some(format!("{HEADLINE}\n  {}\n  {}", describe_answer(put)?, describe_answer(late)?))
 }
 

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use super::evidence::Clue;
 use super::{Oracle, Verdict};
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;
@@ -61,10 +62,11 @@ impl Reads {
             return Ok(());
         }
         let text = format!(
-            "{member} confirms {call:?}, but has heard from only {heard} of {all} members since it arrived",
+            "{member} confirms a read of client {}, but has heard from only {heard} of {all} members since it arrived",
+            call.client,
             member = Name(member)
         );
-        Err(Oracle::Reads.violation(text))
+        Err(Oracle::Reads.violation(text).involving([Clue::Member(member), Clue::Call(call)]))
     }
 }
 

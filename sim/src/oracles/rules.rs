@@ -21,6 +21,7 @@ use quorate_core::rng::Rng;
 use quorate_core::store::LeaseRecord;
 use quorate_core::{Instant, LogIndex};
 
+use super::evidence::Clue;
 use super::reference::Reference;
 use super::{Class, Oracle, Verdict};
 use crate::devices::name::Name;
@@ -93,7 +94,8 @@ fn report(member: usize, class: Class, rule: &str) -> Verdict {
     }
     Err(Oracle::Rules
         .violation(format!("{member} breaks the rule that {rule}", member = Name(member)))
-        .with_class(class))
+        .with_class(class)
+        .involving([Clue::Member(member)]))
 }
 
 fn verdict(member: usize, check: Check) -> Verdict {

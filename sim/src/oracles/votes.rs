@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::raft::Status;
 use quorate_core::{NodeId, Term};
 
+use super::evidence::Clue;
 use super::{Oracle, Verdict};
 
 /// The members that have voted for each candidate in each term.
@@ -33,7 +34,7 @@ impl Votes {
             return Ok(());
         }
         let text = format!("{id} leads term {} with the votes of {votes:?}, in {:?}", status.term, status.config);
-        Err(Oracle::Votes.violation(text))
+        Err(Oracle::Votes.violation(text).involving([Clue::MemberId(id), Clue::Term(status.term)]))
     }
 }
 

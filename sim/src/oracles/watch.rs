@@ -21,6 +21,7 @@ use quorate_api::mvccpb;
 use quorate_core::Revision;
 use quorate_jepsen::watch::{self, Truth};
 
+use super::evidence::Clue;
 use super::{Oracle, Verdict, Violation};
 use crate::plan::wire;
 pub(crate) use crate::plan::workload::watcher::WatchChecker;
@@ -49,7 +50,9 @@ pub(crate) fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Re
         recent.push_back(brief(notification));
         verdict.map_err(|violation| {
             let recent: Vec<&str> = recent.iter().map(String::as_str).collect();
-            Oracle::Watch.violation(format!("{}\n  before: {}", violation.text, recent.join("; ")))
+            Oracle::Watch
+                .violation(format!("{}\n  before: {}", violation.text, recent.join("; ")))
+                .involving([clue(notification)])
         })?;
     }
     Ok(all.len() as u64)
@@ -65,7 +68,9 @@ fn check_boundaries(notification: &Notification, announced: &mut Revision) -> Ve
     let before = std::mem::replace(announced, header);
     let [first, last] = [events.first(), events.last()].map(|it| Some(Revision(it?.kv.as_ref()?.mod_revision)));
     if first > Some(before) && first < last && last == Some(header) {
-        return Err(Oracle::Watch.violation(format!("a watcher that keeps up gets {}", brief(notification))));
+        return Err(Oracle::Watch
+            .violation(format!("a watcher that keeps up gets {}", brief(notification)))
+            .involving([clue(notification)]));
     }
     Ok(())
 }
@@ -78,7 +83,7 @@ fn check_boundaries(notification: &Notification, announced: &mut Revision) -> Ve
 pub(crate) fn check_complete(watcher: &Watcher, truth: Truth<'_>, last: Revision) -> Verdict {
     let checker = watcher.checker.watcher.as_ref().filter(|_| !watcher.finished);
     let verdict = checker.map_or(Ok(()), |checker| checker.must_have(truth, last));
-    verdict.map_err(|violation| Oracle::Watch.violation(violation.text))
+    verdict.map_err(|violation| Oracle::Watch.violation(violation.text).involving([Clue::Revision(last)]))
 }
 
 fn request(watcher: &Watcher, start: Option<Revision>) -> watch::Request {
@@ -108,6 +113,18 @@ fn event(event: &mvccpb::Event) -> watch::Event {
 }
 
 /// A notification as short text, without keys and values.
+/// Returns the first revision that a notification tells about.
+fn clue(notification: &Notification) -> Clue {
+    Clue::Revision(match notification {
+        Notification::Events { header, events } => {
+            events.first().and_then(|event| event.kv.as_ref()).map_or(*header, |kv| Revision(kv.mod_revision))
+        }
+        Notification::Created { header: revision, .. }
+        | Notification::Progress(revision)
+        | Notification::Compacted(revision) => *revision,
+    })
+}
+
 fn brief(notification: &Notification) -> String {
     match notification {
         Notification::Created { from, header } => format!("created at {header}, from {from:?}"),

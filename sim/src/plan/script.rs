@@ -475,7 +475,7 @@ fn describe_watcher(create: &Bytes) -> String {
 }
 
 /// A key or value as text; only the beginning of a long one.
-fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     let shown = &bytes[..bytes.len().min(24)];
     let dots = if shown.len() < bytes.len() { format!("... ({} bytes)", bytes.len()) } else { String::new() };
     format!("{}{dots}", shown.escape_ascii())

@@ -12,6 +12,13 @@ use quorate_member::status::{Reason, Status};
 
 pub(crate) use quorate_jepsen::wire::{decode, key_range, key_value, keys_of, message};
 
+/// The prefix that all response messages share.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct AnyAnswer {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) header: Option<pb::ResponseHeader>,
+}
+
 /// The method and the encoded request for `op`.
 #[must_use]
 pub(crate) fn encode(op: &Op) -> (Rpc, Bytes) {

@@ -57,6 +57,11 @@ impl World {
         if verdict.as_ref().is_err_and(may_hide_contradiction) && !self.final_phase.is_over() {
             verdict = catch_panic(|| self.check_what_clients_saw().map(drop)).and(verdict);
         }
+        // The step that found the violation has not recorded its states. If it panicked, they may be unreadable.
+        _ = catch_panic(|| {
+            self.env.note_states(self.env.events.now());
+            Ok(())
+        });
         let at = self.contradicted_at.unwrap_or(self.now());
         // Drills may have followed the final phase, or the run may have stopped before it.
         self.oracles.collect_totals(&mut self.env);

@@ -50,8 +50,7 @@ fn a_recorded_script_can_be_printed_parsed_and_repeated() {
 #[ignore = "slow: simulates several runs"]
 fn recording_a_timeline_changes_nothing() {
     let setup = Setup::draw(2, Some(10 * SECOND));
-    let recording = Recording { timeline: true, frames: true, ..Recording::default() };
-    let (with, without) = (Madsim.run_recorded(setup.clone(), recording), Madsim.run(setup, false));
+    let (with, without) = (Madsim.run_recorded(setup.clone(), Recording::FOR_VIEW), Madsim.run(setup, false));
     assert_eq!((with.hash, with.events), (without.hash, without.events));
     let lines = with.timeline.expect("requested").lines(u64::MAX);
     for word in ["leads term", "starts with", "nemesis", "answered after", "watches"] {

@@ -7,8 +7,9 @@ use super::faults::{Planned, TICK};
 use super::trial::{Outcome, Trial};
 use super::{SEEDS_VARIABLE, print_now, test_name};
 use crate::devices::time::{MILLI, Nanos, SECOND};
-use crate::explain::page::page_with_log;
+use crate::explain::page::page;
 use crate::explain::shrink::signature;
+use crate::explain::view::View;
 use crate::oracles::{Class, Oracle, Violation};
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
@@ -120,7 +121,7 @@ pub(super) fn explain(trial: Trial, outcome: Outcome) -> Failure {
 }
 
 fn message(violation: &Violation) -> String {
-    let Violation { oracle, class, text } = violation;
+    let Violation { oracle, class, text, .. } = violation;
     let text = if *class == Class::Suspicion { format!("{text} ({class})") } else { text.clone() };
     match (violation.kind(), HINTS.iter().find(|(symptom, _)| text.contains(symptom))) {
         (_, Some((_, hint))) => format!("{text}\nhint: {hint}"),
@@ -195,11 +196,12 @@ fn write_timeline(Search { trial, outcome, .. }: &Search) -> Result<PathBuf, Str
     }
     timeline.events.sort_by_key(|event| event.at);
     let setup = Setup { clients: trial.settings.copies, ..trial.setup() };
+    let view = View::new(&setup, &report, &timeline, &log).ok_or("the run has recorded no states")?;
     let test = test_name().replace(|it: char| !it.is_alphanumeric(), "_");
     let directory = &trial.settings.report_directory;
     let path = directory.join(format!("{test}-{}.html", trial.seed));
     fs::create_dir_all(directory)
-        .and_then(|()| fs::write(&path, page_with_log(trial.settings.scheduler, &setup, &report, &timeline, &log)))
+        .and_then(|()| fs::write(&path, page(trial.settings.scheduler, &setup, &report, &view, None)))
         .and_then(|()| std::path::absolute(&path))
         .map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

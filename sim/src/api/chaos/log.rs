@@ -13,7 +13,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::ledger::SharedLedger;
 use super::trial::now;
-use crate::explain::page::LogLine;
+use crate::explain::view::LogLine;
 
 /// The timeline keeps this many of the latest lines.
 const LINES_MAX: usize = 20_000;

@@ -20,7 +20,7 @@ use super::{Chaos, Run, log};
 use crate::api::cluster::gateway::connect_main_node;
 use crate::api::cluster::{CALLS_MAX, Cluster, nanos};
 use crate::devices::time::{MICRO, Nanos, SECOND};
-use crate::explain::page::LogLine;
+use crate::explain::view::LogLine;
 use crate::modes::report::{Recording, Report};
 use crate::modes::run::report;
 use crate::oracles::panics::catch_panic;
@@ -113,7 +113,7 @@ impl Trial {
     }
 
     fn simulate(&self, timeline: bool, progress: &Arc<Progress>, ledger: &SharedLedger) -> Report {
-        let recording = Recording { timeline, ..Recording::default() };
+        let recording = Recording { timeline, states: timeline, ..Recording::default() };
         let world = Rc::new(RefCell::new(World::new(Arc::new(self.setup()), recording)));
         let runtime = Runtime::with_seed_and_config(self.seed ^ (self.variation << 48), madsim::Config::default());
         let mut verdict = None;

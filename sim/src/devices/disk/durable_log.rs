@@ -8,7 +8,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use quorate_core::entry::{Configuration, Record};
 use quorate_core::format::codec;
-use quorate_core::{Generation, LogIndex, Term};
+use quorate_core::{Generation, LogIndex, NodeId, Term};
 
 /// The header of a segment ends with the length of the checkpoint, which precedes the frames.
 const HEADER_BYTES: usize = 32;
@@ -26,6 +26,8 @@ struct Entries {
     terms: VecDeque<Term>,
     /// The stored commit index.
     commit: LogIndex,
+    /// The term and the vote of the last record that has them.
+    ballot: Option<(Term, Option<NodeId>)>,
     /// The applied state that the last snapshot has brought.
     generation: Option<Generation>,
 }
@@ -56,6 +58,11 @@ impl DurableLog {
     #[must_use]
     pub(crate) fn last(&self) -> LogIndex {
         self.0.borrow().last()
+    }
+
+    /// The stored term and vote, unless they are still those with which the log was created.
+    pub(crate) fn ballot(&self) -> Option<(Term, Option<NodeId>)> {
+        self.0.borrow().ballot
     }
 
     /// The applied state that it continues; `None` if that is the first one of its incarnation.
@@ -132,7 +139,10 @@ impl Entries {
                 self.start_config = config.clone();
                 (self.start, self.terms, self.generation) = (*index, VecDeque::new(), Some(*generation));
             }
-            Record::HardState(state) => self.commit = state.commit,
+            Record::HardState(state) => {
+                self.commit = state.commit;
+                self.ballot = Some((state.term, state.vote));
+            }
             Record::Compact { .. } | Record::Identity(_) => {}
         }
     }

@@ -10,6 +10,7 @@ use quorate_core::{LeaseId, Term};
 use super::{Leases, Requester};
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;
+use crate::oracles::evidence::Clue;
 use crate::oracles::{Oracle, Verdict};
 
 /// The unanswered keep-alives, each identified by its machine and its requester.
@@ -43,12 +44,12 @@ impl Leases {
     /// The keep-alive was in time, and no client has tried to revoke the lease.
     pub(crate) fn check_renewal_refused(&self, machine: usize, requester: Requester, term: Term) -> Verdict {
         match self.in_time.taken.get(&(machine, requester)) {
-            Some((id, led, at)) if *led == term && !self.may_end_early.contains(id) => {
-                Err(Oracle::Lease.violation(format!(
+            Some((id, led, at)) if *led == term && !self.may_end_early.contains(id) => Err(Oracle::Lease
+                .violation(format!(
                     "lease {id} has expired, although its leader {machine} got a keep-alive in time at {at}",
                     machine = Name(machine)
-                )))
-            }
+                ))
+                .involving([Clue::Member(machine), Clue::Lease(*id)])),
             _ => Ok(()),
         }
     }
