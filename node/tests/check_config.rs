@@ -17,6 +17,31 @@ fn the_flags_of_a_running_member_pass() {
 }
 
 #[test]
+fn advertised_hosts_are_matched_as_a_client_matches_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = Authority::new(folder.path(), "ca").sign("member", |params| {
+        let names = ["*.example.test", "127.0.0.1"].map(str::to_owned);
+        params.subject_alt_names = rcgen::CertificateParams::new(names).unwrap().subject_alt_names;
+    });
+    let [cert, key] = [files.cert, files.key].map(|path| path.unwrap().display().to_string());
+    for (host, is_covered) in [
+        ("a.example.test", true),
+        ("a.example.test.", true),
+        ("[::ffff:127.0.0.1]", true),
+        ("a.b.example.test", false),
+        ("127.0.0.2", false),
+    ] {
+        let line = format!(
+            "--check-config --data-dir={}/data --cert-file={cert} --key-file={key} \
+             --listen-client-urls=https://127.0.0.1:2379 --advertise-client-urls=https://{host}:2379",
+            folder.path().display()
+        );
+        let (code, _, error) = run(&Vec::from_iter(line.split(' ')), &[]);
+        assert_eq!((code, !error.contains("does not cover")), (0, is_covered), "{host}: {error}");
+    }
+}
+
+#[test]
 fn each_file_is_checked_and_none_is_created() {
     let (inputs, outputs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let authority = Authority::new(inputs.path(), "ca");

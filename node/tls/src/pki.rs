@@ -87,6 +87,12 @@ impl Cert {
         format!("{BEGIN}\n{lines}{END}\n")
     }
 
+    /// Whether a client that dials `host`, a DNS name or an IP address, accepts the names in this certificate.
+    #[must_use]
+    pub fn covers(&self, host: &str) -> bool {
+        self.parsed().extensions.names.as_ref().is_some_and(|names| names.are_for(host))
+    }
+
     /// Whether `issuer` has signed this certificate.
     #[must_use]
     pub fn is_issued_by(&self, issuer: &Self) -> bool {

@@ -1,6 +1,5 @@
 //! Finds certificates with which a member would start, but which its peers or clients would refuse.
 
-use std::net::IpAddr;
 use std::path::Path;
 
 use quorate_doctor::expiry;
@@ -56,19 +55,8 @@ fn check_file(path: &Path, ca_file: Option<&Path>, urls: &[Url]) -> Result<Vec<S
         }
     }
     let uncovered = urls.iter().filter(|url| url.is_secure()).filter_map(|url| match url.address() {
-        Address::Tcp { host, .. } if !leaf.hosts.iter().any(|name| covers(name, host)) => {
-            Some(format!("does not cover the host of {url}"))
-        }
+        Address::Tcp { host, .. } if !leaf.covers(host) => Some(format!("does not cover the host of {url}")),
         _ => None,
     });
     Ok(uncovered.chain(expiry::warning(leaf.not_after, now)).collect())
-}
-
-/// Returns whether a `name` in a certificate matches `host`.
-fn covers(name: &str, host: &str) -> bool {
-    match (host.parse::<IpAddr>(), name.strip_prefix("*.")) {
-        (Ok(address), _) => name.parse() == Ok(address),
-        (Err(_), Some(domain)) => host.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
-        (Err(_), None) => name.eq_ignore_ascii_case(host),
-    }
 }
