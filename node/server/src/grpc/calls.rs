@@ -186,15 +186,15 @@ impl Server {
         cost: Cost,
         work: impl FnOnce(&Self, &Caller) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let key = cut(key).to_vec();
+        // A caller without an address is the member itself.
+        let is_counted = self.activity.samples.is_counting() && caller.address().is_some();
+        let counted_key = is_counted.then(|| cut(key).to_vec());
         let (server, owned): (Arc<Self>, _) = (self.this.upgrade().expect("it is borrowed"), caller.clone());
         let timed_work = move || {
+            let Some(key) = counted_key else { return work(&server, &owned) };
             let began = Instant::now();
             let result = work(&server, &owned);
-            // A caller without an address is the member itself.
-            if server.activity.samples.is_counting() && owned.address().is_some() {
-                server.activity.samples.count_job(&server.identity(&owned), &key, began.elapsed());
-            }
+            server.activity.samples.count_job(&server.identity(&owned), &key, began.elapsed());
             result
         };
         let job = self.resources.workers.run(self.client(caller), cost, timed_work);
