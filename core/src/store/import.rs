@@ -2,8 +2,8 @@
 //!
 //! The history is read three times: to build the key index, to compute the totals and the state hash, and to write the
 //! records. Several passes are needed because the rows are written in key order, the first row contains totals over all
-//! other rows, and only the key index is held in memory. A revision bump adds a pass to find the newest revision.
-//! A restore of a short history keeps the records of the second pass, and skips the third.
+//! other rows, and only the key index is held in memory. A restore of a short history keeps the records of the
+//! second pass, and skips the third.
 //!
 //! Compacted revisions are omitted, as if physical compaction had finished.
 
@@ -41,6 +41,19 @@ pub trait History {
     /// If the history cannot be read or `visit` fails.
     fn changes(&self, visit: &mut dyn FnMut(Change) -> Result<(), Self::Error>) -> Result<(), Self::Error>;
 
+    /// Returns the main revision of the last change, if there is one. The default reads the whole history.
+    ///
+    /// # Errors
+    /// If the history cannot be read.
+    fn last_revision(&self) -> Result<Option<Revision>, Self::Error> {
+        let mut last = None;
+        self.changes(&mut |change| {
+            last = Some(change.kv.mod_revision);
+            Ok(())
+        })?;
+        Ok(last)
+    }
+
     /// Returns the value of the put at this main and sub revision.
     ///
     /// # Errors
@@ -76,6 +89,17 @@ pub struct Import {
     pub index: LogIndex,
     /// The term of the entry at `index`.
     pub term: Term,
+}
+
+impl Import {
+    /// Returns the revision that an import of `history` has without a bump.
+    ///
+    /// # Errors
+    /// If the history cannot be read.
+    pub fn revision_before_bump<H: History>(&self, history: &H) -> Result<Revision, H::Error> {
+        let lowest = self.floor.max(Revision(1));
+        Ok(history.last_revision()?.map_or(lowest, |last| last.max(lowest)))
+    }
 }
 
 /// A summary of a completed import.
@@ -300,7 +324,7 @@ impl IndexedHistory {
         }
         let floor = match import.bump {
             0 => import.floor,
-            bump => bumped(history, import.floor, bump)?,
+            bump => bumped(import.revision_before_bump(history)?, bump)?,
         };
         let mut records = RecordLoader::new(Revision(i64::MAX - 1), floor);
         let mut revision = Revision(floor.0.max(1));
@@ -328,13 +352,8 @@ impl IndexedHistory {
     }
 }
 
-/// Returns the newest revision plus `bump`.
-fn bumped<H: History>(history: &H, floor: Revision, bump: u64) -> Result<Revision, H::Error> {
-    let mut newest = Revision(floor.0.max(1));
-    history.changes(&mut |change| {
-        newest = newest.max(change.kv.mod_revision);
-        Ok(())
-    })?;
+/// Returns `newest` plus `bump`.
+fn bumped(newest: Revision, bump: u64) -> Result<Revision, ImportError> {
     let bumped = i64::try_from(bump).ok().and_then(|bump| newest.0.checked_add(bump));
     let bumped = bumped.filter(|bumped| *bumped < i64::MAX - 1);
     Ok(Revision(bumped.ok_or_else(|| ImportError(format!("revision {newest} cannot be bumped by {bump}")))?))

@@ -204,6 +204,24 @@ impl<S: Source> Reader<S> {
         Err(damaged(page.id, "the tree is too deep"))
     }
 
+    /// Returns the key at which a walk through `bucket` ends. It reads only the right edge of the tree, so it does not check
+    /// that the keys ascend.
+    pub(crate) fn last_key(&self, bucket: &Bucket) -> Result<Option<Bytes>, BoltError> {
+        let mut page = self.root(&bucket.root)?;
+        if page.count == 0 {
+            return Ok(None);
+        }
+        for _ in 0..DEPTH_MAX {
+            let last = page.count.checked_sub(1).ok_or_else(|| damaged(page.id, "an empty page in a tree"))?;
+            let slot = page.slot(last)?;
+            if page.is_leaf {
+                return self.part(&page, slot.key).map(Some);
+            }
+            page = self.page(slot.child)?;
+        }
+        Err(damaged(page.id, "the tree is too deep"))
+    }
+
     /// The last element of `page` whose key is at most `key`, if the elements are in order.
     fn last_up_to(&self, page: &Page, key: &[u8]) -> Result<Option<usize>, BoltError> {
         let (mut low, mut high) = (0, page.count);

@@ -98,6 +98,8 @@ proptest! {
         let reader = Reader::open(file).unwrap();
         for (name, keys) in &content {
             let bucket = reader.bucket(name).unwrap().unwrap();
+            let last = reader.last_key(&bucket).unwrap();
+            prop_assert_eq!(last.as_deref(), keys.keys().next_back().map(Vec::as_slice));
             for (key, value) in keys {
                 let found = reader.get(&bucket, key).unwrap();
                 prop_assert_eq!(found.as_deref(), Some(&value[..]));
@@ -159,6 +161,7 @@ proptest! {
             let bucket = reader.bucket(content.keys().next().map_or(b"", |name| name));
             if let Ok(Some(bucket)) = bucket {
                 let _ = reader.get(&bucket, b"some key");
+                let _ = reader.last_key(&bucket);
             }
         }
     }
@@ -238,6 +241,16 @@ fn a_long_page_is_read_only_where_it_is_needed() {
     let refusal = |sizes| get(&long_page(sizes), b"a").unwrap_err().to_string();
     assert_eq!(refusal([1, 1, 513 << 20]), "page 3 has a value of 537919488 bytes, and the limit is 536870912");
     assert_eq!(refusal([500 << 20; 3]), "page 3 is damaged: its elements overlap");
+}
+
+#[test]
+fn the_last_key_is_found_on_the_right_edge_alone() {
+    let start = file(&numbered(20_900)).to_vec();
+    let reader = Reader::open(Sparse { bytes: start.len() as u64, start, read: 0.into() }).unwrap();
+    let bucket = reader.bucket(b"key").unwrap().unwrap();
+    reader.source().read.set(0);
+    assert_eq!(reader.last_key(&bucket).unwrap().unwrap(), 20_899_u32.to_be_bytes()[..]);
+    assert!(reader.source().read.get() <= 3 * 4096, "{} bytes were read", reader.source().read.get());
 }
 
 #[test]

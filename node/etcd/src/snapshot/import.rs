@@ -322,6 +322,13 @@ impl<S: Source> History for EtcdFile<S> {
         Ok(())
     }
 
+    /// A file whose last key is not its newest one fails in [`History::changes`], which checks the order.
+    fn last_revision(&self) -> Result<Option<Revision>, SnapshotError> {
+        let Some(key) = self.reader.last_key(&self.keys)? else { return Ok(None) };
+        let (main, ..) = parse_revision_key(&key).ok_or_else(|| malformed(names::KEY, &key, "not a revision"))?;
+        Ok(Some(main))
+    }
+
     /// Like the [v2 data](EtcdFile::v2), the rules no longer count once etcd has run on the file.
     fn quotas(&self) -> Result<Rules, SnapshotError> {
         let mut rules = Rules::default();

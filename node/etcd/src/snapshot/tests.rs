@@ -1,5 +1,7 @@
 //! Tests that a state survives export and import, and that invalid files are rejected.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::{authpb, mvccpb};
@@ -11,12 +13,12 @@ use quorate_core::operation::Proposal;
 use quorate_core::quota::{self, Rule, Scope};
 use quorate_core::request::{Alarm, AlarmKind, DeleteRangeRequest, KeyRange, Lease, PutRequest, RangeRequest};
 use quorate_core::rows::{MemRows, RowWrite};
-use quorate_core::store::{Imported, Members, Store, import};
+use quorate_core::store::{Import, Imported, Members, Store, import};
 use quorate_core::{Blob, BootId, Incarnation, LeaseId, LogIndex, NodeId, Revision, Term, Ttl};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::bolt::Writer;
+use crate::bolt::{Source, Writer};
 
 pub(super) struct Member {
     pub(super) store: Store,
@@ -389,6 +391,57 @@ fn an_unfinished_compaction_and_a_bumped_revision_count() {
     assert_eq!((done.revision, done.floor, done.keys), (Revision(1000), Revision(1000), 2));
     let (done, _) = restored(&foreign(&keys[..3], &[finished])).unwrap();
     assert_eq!((done.revision, done.floor, done.keys), (Revision(4), Revision(2), 2));
+}
+
+/// A file that counts the bytes that are read.
+struct Counting(Bytes, Cell<usize>);
+
+impl Source for Counting {
+    fn bytes(&self) -> u64 {
+        self.0.bytes()
+    }
+
+    fn read(&self, offset: u64, len: usize) -> std::io::Result<Bytes> {
+        self.1.update(|bytes| bytes + len);
+        self.0.read(offset, len)
+    }
+}
+
+/// Imports `file` with this `bump`. Returns the new revision, and the number of bytes that were read.
+fn bumped(file: &Bytes, bump: u64) -> Result<(Revision, usize), SnapshotError> {
+    let file = EtcdFile::open(Counting(file.clone(), Cell::new(0)))?;
+    let plan = Import { bump, ..file.import(LogIndex(1), Term(1))? };
+    let done = import(&file, &plan, None, &quorate_core::v2::State::default(), &mut |_, _| Ok(()))?;
+    Ok((done.revision, file.source().1.get()))
+}
+
+#[test]
+fn a_bump_needs_no_pass_over_the_history() {
+    let keys = Vec::from_iter((2..=5000).map(|main| put("a", main, main - 1)));
+    let file = foreign(&keys, &[]);
+    let (_, plain_bytes) = bumped(&file, 0).unwrap();
+    let (revision, bytes) = bumped(&file, 7).unwrap();
+    assert_eq!(revision, Revision(5007));
+    assert!(bytes < plain_bytes + file.len() / 10, "{bytes} bytes instead of {plain_bytes}");
+}
+
+#[test]
+fn a_bump_starts_at_the_last_change_or_at_a_later_compaction() {
+    let compacted = |floor| [(names::FINISHED_COMPACTION, revision_key(Revision(floor), 0, false))];
+    let deleted = mvccpb::KeyValue { key: "a".into(), ..Default::default() };
+    let keys = [put("a", 2, 1), (revision_key(Revision(3), 0, true), deleted.encode_to_vec())];
+    let files = [foreign(&[], &[]), foreign(&keys, &compacted(2)), foreign(&keys[..1], &compacted(9))];
+    assert_eq!(files.map(|file| bumped(&file, 100).unwrap().0), [101, 103, 109].map(Revision));
+}
+
+#[test]
+fn a_bump_does_not_hide_a_last_key_that_is_out_of_order() {
+    let mut file = foreign(&[put("a", 2, 1), put("b", 3, 1), put("c", 4, 1)], &[]).to_vec();
+    let [last, earlier] = [4, 2].map(|main| revision_key(Revision(main), 0, false));
+    let at = file.windows(last.len()).position(|bytes| bytes == last).unwrap();
+    file[at..][..last.len()].copy_from_slice(&earlier);
+    let error = bumped(&file.into(), 1).unwrap_err().to_string();
+    assert!(error.ends_with("the keys are not in ascending order"), "{error}");
 }
 
 #[test]

@@ -8,7 +8,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::bump::{self, Bump, MARGIN};
-use quorate_core::store::{History as _, Import};
+use quorate_core::store::Import;
 use quorate_core::{Revision, v2};
 use quorate_etcd::snapshot::{EtcdFile, SnapshotError};
 
@@ -44,7 +44,7 @@ impl Restore {
         plan.bump = match self.bump {
             Some(amount) => amount,
             None => {
-                let revision = newest_revision(file, plan.floor)?.0.unsigned_abs();
+                let revision = plan.revision_before_bump(file)?.0.unsigned_abs();
                 self.raise(revision) - revision
             }
         };
@@ -61,16 +61,6 @@ impl Restore {
         };
         bump.raise(counter)
     }
-}
-
-/// Returns the revision of `file`, which is compacted at `floor`.
-fn newest_revision(file: &EtcdFile<DiskFile>, floor: Revision) -> Result<Revision, SnapshotError> {
-    let mut revision = floor.max(Revision(1));
-    file.changes(&mut |change| {
-        revision = revision.max(change.kv.mod_revision);
-        Ok(())
-    })?;
-    Ok(revision)
 }
 
 /// Returns a revision for the online restore of a backup at `revision`. No client has seen it, even if the cluster that
