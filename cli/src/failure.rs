@@ -133,6 +133,16 @@ impl Failure {
         self
     }
 
+    /// Adds advice that scripts get, too. It is a hint on a terminal, and elsewhere a further sentence of the message, so
+    /// that the error stays one line. The names of etcd's tools keep their messages.
+    #[must_use]
+    pub(crate) fn remedy(self, remedy: String) -> Failure {
+        match terminal::is_enabled() && !terminal::is_read_on(&std::io::stderr()) {
+            true => self.map_message(|message| format!("{}. {remedy}", message.trim_end_matches('.'))),
+            false => self.hint(remedy),
+        }
+    }
+
     /// Rewrites the message, if there is one.
     #[must_use]
     pub(crate) fn map_message(self, rewrite: impl FnOnce(String) -> String) -> Failure {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use quorate_launcher::programs;
 use rustix::process::Signal;
 
 use crate::processes::{Cluster, as_etcdctl, command, quoratectl};
@@ -51,6 +52,67 @@ fn a_cluster_without_quorum_is_diagnosed() {
     let put = error(survivor, "--command-timeout=2s put a 1", 1);
     let expected = format!("Error: the request to {survivor} timed out after 2s, and may still take effect. ");
     assert!(put.starts_with(&expected) && put.contains("has no leader"), "{put}");
+}
+
+/// Returns the last text in double quotes in `error`.
+fn advised(error: &str) -> &str {
+    error.rsplit('"').nth(1).unwrap_or_else(|| panic!("{error} advises nothing"))
+}
+
+#[test]
+fn a_time_in_place_of_a_lease_is_corrected() {
+    let cluster = Cluster::start(1);
+    let endpoint = &cluster.endpoints[0];
+    for (start, time, code) in [("put a 1", "7200", 1), ("put b 1 --if-absent", "1d", 1), ("put c 1", "2h", 128)] {
+        let error = error(endpoint, &format!("{start} --lease={time}"), code);
+        assert_eq!(advised(&error), format!("--ttl={time}"));
+        assert_eq!(run(quoratectl(), endpoint, &format!("{start} {}", advised(&error))), (0, Vec::new()));
+    }
+    let plain = "Error: etcdserver: requested lease not found";
+    assert_eq!(error(endpoint, "put a 1 --lease=3269541000000106", 1), plain);
+    assert_eq!(run(as_etcdctl(), endpoint, "put a 1 --lease=7200").1.last().unwrap(), plain);
+}
+
+#[test]
+fn a_compaction_of_the_future_names_the_present() {
+    let cluster = Cluster::start(1);
+    let endpoint = &cluster.endpoints[0];
+    for revision in 1..=2 {
+        let error = error(endpoint, "compact 1000", 1);
+        assert!(error.contains(&format!("The latest revision is {revision}.")), "{error}");
+        let words = shlex::split(advised(&error)).unwrap();
+        let followed = programs::command(quoratectl()).args(&words[1..]).output().unwrap();
+        assert_eq!(followed.stdout, format!("compacted revision {revision}\n").as_bytes(), "{followed:?}");
+        assert_eq!(run(quoratectl(), endpoint, "put a 1").0, 0);
+    }
+    let plain = "Error: etcdserver: mvcc: required revision is a future revision";
+    assert_eq!(run(as_etcdctl(), endpoint, "compact 1000").1.last().unwrap(), plain);
+}
+
+#[test]
+fn a_restore_names_the_flags_of_its_member() {
+    let cluster = Cluster::start(1);
+    let endpoint = &cluster.endpoints[0];
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().display();
+    assert_eq!(run(quoratectl(), endpoint, &format!("snapshot save {path}/backup.db")).0, 0);
+    let [first, second] = ["http://127.0.0.1:1", "http://127.0.0.1:2"];
+    let start = format!("snapshot restore {path}/backup.db --initial-cluster=m1={first},m2={second}");
+    let url = "--initial-advertise-peer-urls";
+    let cases = [
+        (format!(" {url}={second}"), "--name=m2".to_owned()),
+        (format!(" {url}={second} --name=other"), "--name=m2".to_owned()),
+        (" --name=m2".to_owned(), format!("{url}={second}")),
+        (String::new(), format!("--name=m1 {url}={first}")),
+    ];
+    for (number, (flags, expected)) in cases.iter().enumerate() {
+        let line = format!("{start} --data-dir={path}/{number}{flags}");
+        assert_eq!(advised(&error(endpoint, &line, 1)), expected);
+        assert_eq!(run(quoratectl(), endpoint, &format!("{line} {expected}")), (0, Vec::new()));
+    }
+    let (_, lines) = run(as_etcdctl(), endpoint, &format!("{start} {url}={second}"));
+    let last = lines.last().unwrap();
+    assert!(last.contains("couldn't find local name") && !last.contains("--name"), "{last}");
 }
 
 #[test]

@@ -120,6 +120,18 @@ pub(crate) fn hide_value(error: &ParseError) -> Option<&'static str> {
         .then_some("unknown flag. If a key or value starts with -, write put -- KEY VALUE")
 }
 
+/// Returns advice to use `--ttl`, if the value of `--lease` looks like a time.
+pub(crate) fn ttl_instead_of_lease(args: &Args) -> Option<String> {
+    /// An ID that a server has chosen is much longer, and may also consist of digits alone.
+    const TIME_LENGTH_MAX: usize = 7;
+    let time = Some(args.string("lease")).filter(|text| text.len() <= TIME_LENGTH_MAX)?;
+    let seconds = seconds::ttl(args, "lease").ok()?;
+    Some(format!(
+        "--lease takes the ID of a lease, and --ttl takes a time. To make the key expire after {seconds} s, write \
+         \"--ttl={time}\" instead of --lease={time}."
+    ))
+}
+
 fn keeps_alive(args: &Args) -> bool {
     args.is_given(KEEP_ALIVE.name) && args.bool(KEEP_ALIVE.name)
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use futures_util::future::join_all;
 use quorate_etcd::initial_cluster::{
-    InitialCluster, are_equal, initial_members, may_be_equal, own_member, parse_url, parts,
+    InitialCluster, InitialMember, are_equal, initial_members, may_be_equal, own_member, parse_url, parts,
 };
 use quorate_etcd::snapshot::status as read;
 use quorate_member::service::cluster::cluster_id;
@@ -25,6 +25,7 @@ use crate::json::{List, object};
 use crate::line::Context;
 use crate::logging;
 use crate::progress::Progress;
+use crate::shell;
 use crate::signals::{Noted, end_by};
 use crate::terminal::is_read_on;
 use crate::tool::Tool;
@@ -168,17 +169,37 @@ async fn initial_cluster(args: &Args) -> Result<InitialCluster> {
     let found: BTreeMap<&Url, _> = compared.into_iter().zip(found).collect();
     let resolve = |url: &Url| found.get(url).cloned().unwrap_or_default();
     let member = own_member(&members, name, &advertised, |urls, others| are_equal(urls, others, resolve));
-    let member = member.map_err(|error| {
-        let hint = if members.iter().any(|member| member.name == name) {
-            "Set --initial-advertise-peer-urls to the URL that --initial-cluster has for the member in --name."
-        } else if args.is_given("name") {
-            "List all members in --initial-cluster as NAME=PEER_URL, including the one in --name."
-        } else {
-            "Add --name with this member's name in --initial-cluster, and --initial-advertise-peer-urls with its URL."
-        };
-        Failure::error(error).hint(hint.to_owned())
-    })?;
+    let member = member.map_err(|error| Failure::error(error).remedy(correction(args, &members, &advertised)))?;
     Ok(InitialCluster { member, cluster: cluster_id(members.iter().map(|member| member.id)), members })
+}
+
+/// Says what to type if `members` has no member with the name in `--name` and the `advertised` URLs.
+fn correction(args: &Args, members: &[InitialMember], advertised: &[Url]) -> String {
+    let name_flag = |member: &InitialMember| format!("--name={}", shell::word(&member.name));
+    let urls_flag = |member: &InitialMember| {
+        let urls = Vec::from_iter(member.peer_urls.iter().map(Url::to_string)).join(",");
+        format!("--initial-advertise-peer-urls={}", shell::word(&urls))
+    };
+    // A default matches an entry only by chance, so it does not tell which member this is.
+    let listed = || members.iter().filter(|_| args.is_given("initial-cluster"));
+    let by_name = listed().find(|member| args.is_given("name") && member.name == args.string("name"));
+    let by_urls = listed().find(|member| {
+        args.is_given("initial-advertise-peer-urls") && are_equal(&member.peer_urls, advertised, |_| Vec::new())
+    });
+    if let Some(member) = by_name {
+        format!("Pass \"{}\", as --initial-cluster has it for this name.", urls_flag(member))
+    } else if let Some(member) = by_urls {
+        format!("Pass \"{}\", which is the name that this peer URL has in --initial-cluster.", name_flag(member))
+    } else if !args.is_given("name")
+        && let Some(first) = listed().min_by_key(|member| &member.name)
+    {
+        let flags = format!("{} {}", name_flag(first), urls_flag(first));
+        format!("Pass this member's name and peer URL as --initial-cluster has them, for example \"{flags}\".")
+    } else {
+        "List all members in --initial-cluster as NAME=PEER_URL, and pass this member's entry as --name and \
+         --initial-advertise-peer-urls."
+            .to_owned()
+    }
 }
 
 /// Returns the addresses of `url`, or none if the lookup fails or times out.

@@ -1,5 +1,6 @@
 //! Hints that depend on the command line or on the state of the cluster. Other hints are added where their error is made.
-//! Only a terminal gets hints, except for the suggestion of a flag and the diagnosis of a timeout.
+//! Only a terminal gets hints, except for the suggestion of a flag, the diagnosis of a timeout, and the correction
+//! of a command that is often copied from tutorials.
 
 use std::collections::BTreeMap;
 use std::io::stderr;
@@ -15,6 +16,7 @@ use tonic::Status;
 
 use crate::cause::{Cause, probe, why_unhealthy};
 use crate::client::{Client, Config, TimedOut, is_response_oversized};
+use crate::commands::put;
 use crate::contexts::file;
 use crate::contexts::selection::{applicable, endpoint_variable};
 use crate::doctor::{disk_shortage, free_space, memory_shortage};
@@ -23,6 +25,7 @@ use crate::failure::{Failure, Kind, find_source};
 use crate::flags::{Args, Flag, ParseError, ValueError, Word};
 use crate::global;
 use crate::go::DurationError;
+use crate::id;
 use crate::line::definition::Argument;
 use crate::line::find::equivalent;
 use crate::line::{Command, Context, Program};
@@ -154,6 +157,11 @@ pub(super) fn of_conflict(args: &Args, vars: &BTreeMap<String, String>) -> Optio
 
 /// Adds advice to the `failure` of a command. This may contact the cluster.
 pub(super) async fn explain(context: &Context, failure: Failure) -> Failure {
+    if terminal::is_enabled()
+        && let Some(correction) = of_common_mistake(context, &failure).await
+    {
+        return failure.remedy(correction);
+    }
     let is_for_person = is_read_on(&stderr());
     match &failure.source {
         Some(status)
@@ -169,10 +177,7 @@ pub(super) async fn explain(context: &Context, failure: Failure) -> Failure {
                 || format!("Raise --command-timeout, or run \"{} doctor\" to find the cause.", context.invocation());
             let advice = describe(context, &causes, if is_for_person { NEXT_LINE } else { " " });
             let Some(advice) = advice.or_else(|| has_flag.then(raise)) else { return failure };
-            match is_for_person {
-                true => failure.hint(advice),
-                false => failure.map_message(|message| format!("{}. {advice}", message.trim_end_matches('.'))),
-            }
+            failure.remedy(advice)
         }
         Some(status) if is_for_person => {
             let hint = of_status(context, status).await;
@@ -183,6 +188,30 @@ pub(super) async fn explain(context: &Context, failure: Failure) -> Failure {
         }
         _ => failure,
     }
+}
+
+/// Says what to type instead, if `failure` comes from a time in `put --lease` or a future revision in `compaction`.
+async fn of_common_mistake(context: &Context, failure: &Failure) -> Option<String> {
+    let reason = failure.source.as_ref().map(|status| Reason::within(status.message()));
+    match (context.command.name, reason) {
+        ("put", Some(Reason::Error(Error::LeaseNotFound))) => put::ttl_instead_of_lease(&context.args),
+        ("put", None) if id::lease(context.args.string("lease")).is_err() => put::ttl_instead_of_lease(&context.args),
+        ("compaction", Some(Reason::Error(Error::FutureRevision))) => Some(of_future_revision(context).await),
+        _ => None,
+    }
+}
+
+async fn of_future_revision(context: &Context) -> String {
+    let name = context.invocation();
+    let Some(header) = member_status(context).await.and_then(|status| status.header) else {
+        return format!("Run \"{name} status\" to see the latest revision.");
+    };
+    let revision = header.revision;
+    let next = match context.command.name {
+        "compaction" => format!("To discard all history before it, run \"{name} compaction {revision}\"."),
+        _ => "Use that revision or an earlier one.".to_owned(),
+    };
+    format!("The latest revision is {revision}. {next}")
 }
 
 /// Returns a hint for a call that has failed with `status`.
@@ -198,19 +227,9 @@ async fn of_status(context: &Context, status: &Status) -> Option<String> {
     };
     Some(match error {
         Error::NoSpace => of_no_space(context).await,
-        Error::FutureRevision => match member_status(context).await.and_then(|status| status.header) {
-            Some(header) => format!("The latest revision is {}. Use that revision or an earlier one.", header.revision),
-            None => format!("Run \"{name} status\" to see the latest revision."),
-        },
+        Error::FutureRevision => of_future_revision(context).await,
         Error::MemberNotFound | Error::BadLeaderTransferee if context.command.arguments.contains(&Argument::Member) => {
             member_names(context).await
-        }
-        Error::LeaseNotFound => {
-            let id = context.args.is_given("lease").then(|| context.args.string("lease"))?;
-            let ttl = Some(id).filter(|id| id.len() < 8 && id.bytes().all(|byte| byte.is_ascii_digit()))?;
-            format!(
-                "--lease takes a lease ID, not a TTL. To make a key expire after {ttl} seconds, pass --ttl {ttl}s."
-            )
         }
         Error::RequestTooLarge => {
             "By default, requests are limited to 1.5 MiB by the server and to 2 MiB by this client. Both have a \

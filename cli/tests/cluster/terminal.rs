@@ -53,13 +53,13 @@ async fn progress_colour_and_advice_are_for_terminals() {
     let server = Server::start(folder.path()).await;
     let put = ["put", "a", "b", "--lease=7200"];
     let (code, seen) = OnTerminal::start(quoratectl(&server.endpoint, &put)).finish();
-    assert_eq!((code, seen.contains("pass --ttl 7200s"), seen.contains("\x1b[31m")), (1, true, true), "{seen}");
+    assert_eq!((code, seen.contains("--ttl=7200"), seen.contains("\x1b[31m")), (1, true, true), "{seen}");
     let mut plain = quoratectl(&server.endpoint, &put);
     plain.env("NO_COLOR", "1");
     let (_, seen) = OnTerminal::start(plain).finish();
     assert!(seen.contains("Error: etcdserver: requested lease not found") && !seen.contains('\x1b'), "{seen}");
     let (_, _, error) = run(&server.endpoint, &put);
-    assert!(!error.contains("lease grant") && !error.contains('\x1b'), "{error}");
+    assert!(!error.contains("Hint") && !error.contains('\x1b'), "{error}");
 
     let file = folder.path().join("x.db");
     let save = ["snapshot", "save", file.to_str().unwrap()];
@@ -89,7 +89,7 @@ async fn people_are_told_how_to_get_on() {
     let put = ["put", "a", "1"];
     let cases: [(&str, &[&str], &str); 16] = [
         (&server.endpoint, &["compaction", "999"], "The latest revision is "),
-        (&server.endpoint, &["snapshot", "restore", "x.db", "--initial-cluster=m1=http://127.0.0.1:1"], "Add --name"),
+        (&server.endpoint, &["snapshot", "restore", "x.db", "--initial-cluster=m1=http://127.0.0.1:1"], "--name=m1"),
         (&server.endpoint, &["get", "a", "--trusted-ca-file=ca.crt"], "of the server. Did you mean --cacert?"),
         (&server.endpoint, &["--cert-file", "a.crt", "get", "a"], "of the server. Did you mean --cert?"),
         (&server.endpoint, &["defrag", "--quota-backend-bytes=1"], "a flag of the server"),
