@@ -1,4 +1,4 @@
-//! The commands, one file or group each. `commands/table.rs` defines their names, flags and help.
+//! The commands, one file or group each. The table in `commands/table` defines their names, flags and help.
 
 mod archive;
 mod auth;

@@ -10,6 +10,7 @@ mod completion;
 mod endpoints;
 mod errors;
 mod etcdctl;
+mod help;
 mod mistakes;
 mod offline;
 mod print;

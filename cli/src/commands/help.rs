@@ -1,11 +1,14 @@
 //! `help`, `options` and `version`.
 
 use crate::failure::{Failure, Result};
-use crate::flags::help_lines;
-use crate::line::help::{all, command, group};
+use crate::flags::{Flag, help_lines};
+use crate::line::help::{all, command, group, overview};
 use crate::line::{Context, Program};
 use crate::print::write_stdout;
 use crate::tool::Tool;
+
+pub(super) const FLAGS: &[Flag] =
+    &[Flag::bool("all", "list all commands, including those for etcd's scripts and the Helm chart")];
 
 /// `help [command]`.
 pub(super) fn of(context: &Context) -> Result<()> {
@@ -15,9 +18,10 @@ pub(super) fn of(context: &Context) -> Result<()> {
     let text = match (program.commands().find(|command| command.name == name), named_group) {
         (Some(found), _) => command(program, found),
         (None, Some(found)) => group(program, found),
-        (None, None) if name.is_empty() => all(program),
+        (None, None) if name.is_empty() && context.args.bool("all") => all(program),
+        (None, None) if name.is_empty() => overview(program),
         (None, None) => {
-            eprint!("Unknown help topic [`{name}`]\n{}", all(program));
+            eprint!("Unknown help topic [`{name}`]\n{}", overview(program));
             return if program.tool == Tool::Quoratectl { Err(Failure::silent(1)) } else { Ok(()) };
         }
     };

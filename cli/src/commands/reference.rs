@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use crate::flags::{Flag, help_lines};
-use crate::line::definition::Section;
 use crate::line::find::Found;
 use crate::line::{Command, help};
 
@@ -17,7 +16,7 @@ fn page() -> String {
         "# quoratectl commands\n\n\
          This page lists the commands and flags of `quoratectl`. For scripts, limits and shell completion, see\n\
          [quoratectl](quoratectl.md).\n\n\
-         The page is generated from the same tables as `--help`. To change it, edit `cli/src/commands/table.rs` or the\n\
+         The page is generated from the same tables as `--help`. To change it, edit `cli/src/commands/table/` or the\n\
          flags in `cli/src/commands/`, and run `{REGENERATE}`.\n\n\
          ## Global flags\n\n\
          These flags apply to all commands. You can also set each one with an environment variable, such as\n\
@@ -26,11 +25,9 @@ fn page() -> String {
          ```text\n{}```\n",
         help_lines(program.global_flags())
     );
-    for section in Section::ALL {
-        page += &format!("\n## {}\n", section.title());
-        for head in program.heads().filter(|head| head.section == section) {
-            page.extend(program.commands().filter(|command| command.first_word() == head.first_word()).map(entry));
-        }
+    for section in program.table.sections {
+        page += &format!("\n## {}\n", section.task);
+        page.extend(section.commands_in(program.tool).map(entry));
     }
     page
 }

@@ -36,6 +36,13 @@ const FLAGS: &[Flag] = &[
 
 pub(super) const COMMAND_FLAGS: &[Flag] = &joined::<{ FLAGS.len() + 2 }>(FLAGS, &[DECODE, MANAGED_FIELDS]);
 
+pub(super) const NOTES: &str = r#"A command after -- runs for each event, with the variables ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
+ETCD_WATCH_KEY and ETCD_WATCH_VALUE. As in etcdctl, the last three are in double quotes, with Go's
+escapes such as \n and \xff. In a UTF-8 locale, this removes the quotes and decodes the escapes:
+  quoratectl watch app/motd -- bash -c '
+    text=${ETCD_WATCH_VALUE#?}; text=${text%?}; printf -- "${text//%/%%}\n"'
+"#;
+
 /// A watch, and the command to run for each of its events.
 #[derive(Clone, Debug, PartialEq)]
 struct Wanted {

@@ -16,10 +16,34 @@ type Handler = fn(&Context) -> BoxFuture<'_, Result<()>>;
 /// The commands of all three programs.
 #[derive(Debug)]
 pub(crate) struct Table {
-    pub(crate) commands: &'static [Command],
+    pub(crate) sections: &'static [Section],
     pub(crate) groups: &'static [Group],
+    /// The command lines that `quoratectl --help` shows, without the program's name.
+    pub(crate) examples: &'static [&'static str],
     /// The global flags under the name etcdutl.
     pub(crate) etcdutl_flags: &'static [Flag],
+}
+
+impl Table {
+    /// The rows of all sections, in order.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &'static Command> + use<> {
+        self.sections.iter().flat_map(|section| section.commands)
+    }
+}
+
+/// The commands for one task.
+#[derive(Debug)]
+pub(crate) struct Section {
+    /// The heading in the help, such as `Manage space`. It also has to complete the words "Commands to".
+    pub(crate) task: &'static str,
+    pub(crate) commands: &'static [Command],
+}
+
+impl Section {
+    /// The commands that `tool` offers.
+    pub(crate) fn commands_in(&self, tool: Tool) -> impl Iterator<Item = &'static Command> + use<> {
+        self.commands.iter().filter(move |command| command.tools.contains(&tool))
+    }
 }
 
 /// The definition of a command.
@@ -43,7 +67,8 @@ pub struct Command {
     pub example: &'static str,
     /// The programs that offer this command.
     pub(crate) tools: &'static [Tool],
-    pub(crate) section: Section,
+    /// Whether `quoratectl --help` names the command. `help --all` lists every command.
+    pub(crate) is_in_overview: bool,
     pub(crate) handler: Handler,
     /// The kinds of the positional arguments, for completion.
     pub(crate) arguments: &'static [Argument],
@@ -63,7 +88,7 @@ pub struct Command {
 
 /// Defines a command of etcdctl and quoratectl that has no flags or arguments, and supports every format except `table`.
 /// The methods of [`Command`] override these defaults.
-pub(crate) const fn command(section: Section, name: &'static str, handler: Handler) -> Command {
+pub(crate) const fn command(name: &'static str, handler: Handler) -> Command {
     Command {
         name,
         usage: "",
@@ -74,7 +99,7 @@ pub(crate) const fn command(section: Section, name: &'static str, handler: Handl
         epilogue: None,
         example: name,
         tools: &[Tool::Etcdctl, Tool::Quoratectl],
-        section,
+        is_in_overview: true,
         handler,
         arguments: &[],
         bytes_from: None,
@@ -148,6 +173,10 @@ impl Command {
         Self { tools, ..self }
     }
 
+    pub(crate) const fn not_in_overview(self) -> Self {
+        Self { is_in_overview: false, ..self }
+    }
+
     pub(crate) const fn bytes_from(self, position: usize) -> Self {
         Self { bytes_from: Some(position), ..self }
     }
@@ -204,37 +233,4 @@ pub(crate) struct Group {
     pub(crate) about: &'static str,
     /// The flags that all commands of the group accept. Like global flags, they have environment variables.
     pub(crate) flags: &'static [Flag],
-}
-
-/// A heading in the list of commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Section {
-    /// Reading and writing.
-    Keys,
-    /// Members and their files.
-    Cluster,
-    /// Locks and elections.
-    Concurrency,
-    /// Users and roles.
-    Authentication,
-    /// Everything else.
-    Utility,
-}
-
-impl Section {
-    /// All sections, in the order of the help text.
-    pub(crate) const ALL: [Section; 5] =
-        [Section::Keys, Section::Cluster, Section::Concurrency, Section::Authentication, Section::Utility];
-
-    /// The heading.
-    #[must_use]
-    pub(crate) fn title(self) -> &'static str {
-        match self {
-            Section::Keys => "Key-value commands",
-            Section::Cluster => "Cluster maintenance commands",
-            Section::Concurrency => "Concurrency commands",
-            Section::Authentication => "Authentication commands",
-            Section::Utility => "Utility commands",
-        }
-    }
 }

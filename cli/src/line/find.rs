@@ -64,7 +64,7 @@ pub(crate) fn lookup(program: &Program, mut raw: Vec<Word>) -> std::result::Resu
     let Some(at) = first else { return Ok((Found::Nothing, raw)) };
     let typed = String::from_utf8_lossy(&raw.remove(at)).into_owned();
     // `s` is short for `snapshot` in etcd's tools, so our own commands must not make it ambiguous.
-    let is_etcds = |word: &&str| program.table.commands.iter().any(|it| it.first_word() == *word && !it.is_own());
+    let is_etcds = |word: &&str| program.table.commands().any(|it| it.first_word() == *word && !it.is_own());
     let older = unique(&typed, program.first_words().filter(is_etcds));
     let Some(first) = older.or_else(|| unique(&typed, program.first_words())) else {
         return Err(UnknownCommand(typed));

@@ -12,28 +12,72 @@ pub(crate) fn text(program: &Program, found: &Found) -> String {
     match found {
         Found::Command(command) => self::command(program, command),
         Found::Group(group) => self::group(program, group),
-        Found::Nothing => all(program),
+        Found::Nothing => overview(program),
     }
 }
 
-/// The program's own help.
+/// The program's own help. For quoratectl it fits on one screen. Under the names of etcd's tools it lists every command,
+/// because scripts search it for the commands that they need.
+pub(crate) fn overview(program: &Program) -> String {
+    if program.tool != Tool::Quoratectl {
+        return all(program);
+    }
+    let Program { name, table, .. } = program;
+    let width = table.sections.iter().map(|section| section.task.len()).max().unwrap_or(0);
+    let mut text = format!("{}\n\nUsage: {name} [command] [flags]\n\nCommands:\n", about(program));
+    for section in table.sections {
+        let listed = entries(program, section).into_iter().filter(|entry| entry.is_in_overview);
+        let names = Vec::from_iter(listed.map(|entry| entry.name));
+        text += &format!("  {:width$}  {}\n", section.task, names.join(", "));
+    }
+    text += "\nExamples:\n";
+    text.extend(table.examples.iter().map(|example| format!("  {name} {example}\n")));
+    text + &format!(
+        "\nUse \"{name} help [command]\" for the flags and an example of a command.\n\
+         Use \"{name} help --all\" for all commands, with a description of each.\n\
+         Use \"{name} options\" for the global flags, such as --endpoints and --user.\n"
+    )
+}
+
+fn about(program: &Program) -> &'static str {
+    match program.tool {
+        Tool::Etcdutl => "Operates on snapshot files and on the data directory of a stopped member.",
+        Tool::Etcdctl | Tool::Quoratectl => "A command-line client for Quorate and etcd clusters.",
+    }
+}
+
+/// An item in a list of commands. It stands for a whole group, or else for one command.
+struct Entry {
+    name: &'static str,
+    about: &'static str,
+    is_in_overview: bool,
+}
+
+/// Returns the items that `program` lists in `section`.
+fn entries(program: &Program, section: &Section) -> Vec<Entry> {
+    let entry = |command: &'static Command| Entry {
+        name: program.group(command.first_word()).map_or(command.name, |group| group.name),
+        about: about_first(program, command),
+        is_in_overview: command.is_in_overview,
+    };
+    let mut entries = Vec::from_iter(section.commands_in(program.tool).map(entry));
+    entries.dedup_by_key(|entry| entry.name);
+    entries
+}
+
+/// The list of all commands, with their descriptions.
 pub(crate) fn all(program: &Program) -> String {
-    let name = &program.name;
-    let mut text = match program.tool {
-        Tool::Etcdutl => "Operates on snapshot files and on the data directory of a stopped member.\n\n".to_owned(),
-        _ => "A command-line client for Quorate and etcd clusters.\n\n".to_owned(),
-    };
-    text += &format!("Usage:\n  {name} [command]\n");
-    let sections: Vec<(&str, Option<Section>)> = match program.tool {
-        Tool::Etcdutl => vec![("Available Commands", None)],
-        _ => Section::ALL.map(|section| (section.title(), Some(section))).to_vec(),
-    };
-    for (title, section) in sections {
-        let heads = program.heads().filter(|head| section.is_none_or(|section| head.section == section));
-        let lines: String = heads.map(|head| line(head.first_word(), about_first(program, head))).collect();
-        if !lines.is_empty() {
-            text += &format!("\n{title}:\n{lines}");
+    let Program { name, table, .. } = program;
+    let mut text = format!("{}\n\nUsage:\n  {name} [command]\n", about(program));
+    if program.tool == Tool::Etcdutl {
+        text += "\nAvailable Commands:\n";
+    }
+    for section in table.sections {
+        let entries = entries(program, section);
+        if program.tool != Tool::Etcdutl && !entries.is_empty() {
+            text += &format!("\nCommands to {}:\n", section.task.to_lowercase());
         }
+        text.extend(entries.iter().map(|entry| line(entry.name, entry.about)));
     }
     let own: Vec<&Flag> = match program.tool {
         Tool::Etcdutl => program.global_flags().iter().chain([&HELP_FLAG]).collect(),
@@ -48,7 +92,7 @@ pub(crate) fn about_first(program: &Program, command: &Command) -> &'static str 
 }
 
 fn line(name: &str, about: &str) -> String {
-    format!("  {name:11} {about}\n")
+    format!("  {name:14} {about}\n")
 }
 
 /// The footer that points to further help.

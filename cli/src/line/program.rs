@@ -54,7 +54,7 @@ impl Program {
 
     /// This program's rows of the table.
     fn rows(&self) -> Vec<&'static Command> {
-        self.table.commands.iter().filter(|command| command.tools.contains(&self.tool)).collect()
+        self.table.sections.iter().flat_map(|section| section.commands_in(self.tool)).collect()
     }
 
     /// The commands that this program offers, sorted by name.

@@ -89,7 +89,7 @@ complete -c PROGRAM -a '(_FUNCTION)'
 HEADING = re.compile(r"([A-Z][^.]{0,50}):")
 # A flag, an argument or a command, and the start of its description.
 TWO_COLUMNS = re.compile(r" +(\S.*?) {2,}(\S.*)")
-COMMAND_ENTRY = re.compile(r"  ([a-z][a-z0-9-]*) +(\S.*)")
+COMMAND_ENTRY = re.compile(r"  ([a-z][a-z0-9-]*(?: [a-z]+)?) +(\S.*)")
 FLAG_ENTRY = re.compile(r"^(?:  | {6}|  -\w, )(--[a-z][\w-]*)", re.MULTILINE)
 
 # The words of a subcommand, such as ("member", "add"). The program itself has no words.
@@ -130,7 +130,7 @@ def parse(text: str) -> list[Paragraph]:
             heading = line[:-1]
             paragraphs.append(Paragraph("heading", heading))
             continue
-        is_command_list = heading.lower().endswith("commands")
+        is_command_list = heading.lower().endswith("commands") or heading.startswith("Commands to ")
         columns = (COMMAND_ENTRY if is_command_list else TWO_COLUMNS).fullmatch(line)
         # `margin` is the least indentation of the lines that continue this paragraph.
         if columns:
@@ -153,8 +153,13 @@ def parse(text: str) -> list[Paragraph]:
 
 def help_texts(program: Path, command: Command = ()) -> Iterator[tuple[Command, str]]:
     """Yields the help text of `command`, and those of its subcommands."""
-    # This command of quoratectl is itself a help text, which lists the global flags.
-    text = output(program, *command, *([] if command == ("options",) else ["--help"]))
+    if command == ("options",):
+        # This command of quoratectl is itself a help text, which lists the global flags.
+        text = output(program, *command)
+    elif program.name == "quoratectl" and not command:
+        text = output(program, "help", "--all")
+    else:
+        text = output(program, *command, "--help")
     yield command, text
     if program.name == "quorate":
         # The server has no list of commands. Its usage shows them, as in "quorate gateway start [flags]".
