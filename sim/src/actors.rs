@@ -13,6 +13,7 @@ use self::admins::Admins;
 use self::control_plane::ControlPlane;
 use self::external_watches::ExternalWatches;
 use self::failover_clients::FailoverClients;
+use self::failover_clients::measuring::MeasuringClients;
 use self::grpc_calls::GrpcCalls;
 use self::key_clients::KeyClients;
 use self::lock_clients::LockClients;
@@ -166,6 +167,7 @@ actors! {
     failover_clients: FailoverClients,
     quiet_clients: Option<QuietClients>,
     restorer: Option<Restorer>,
+    measuring_clients: Option<MeasuringClients>,
 }
 
 impl Actors {
@@ -192,6 +194,7 @@ impl Actors {
             failover_clients: FailoverClients::default(),
             quiet_clients: None,
             restorer: None,
+            measuring_clients: None,
         }
     }
 

@@ -138,7 +138,7 @@ impl Env {
     /// Creates the machines and the network at time 0. No process runs yet, and no client has a link.
     pub(crate) fn new(setup: Arc<Setup>, recording: Recording) -> Self {
         let mut network = Network::new(setup.machines(), setup.network, &setup.stream(Stream::Network, 0));
-        for (links, quality) in &setup.degraded_links {
+        for (links, quality) in setup.degraded_links.iter().chain(&setup.distant_links()) {
             network.degrade(*links, *quality);
         }
         Self {

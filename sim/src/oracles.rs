@@ -26,6 +26,7 @@ pub(crate) mod disk_space;
 pub(crate) mod divergence;
 pub(crate) mod evidence;
 pub(crate) mod failover;
+pub(crate) mod figures;
 #[cfg(test)]
 mod fixtures;
 pub(crate) mod header;

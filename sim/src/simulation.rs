@@ -7,6 +7,7 @@ use quorate_core::reach::{self, Mark};
 
 use crate::actors::Actors;
 use crate::actors::failover_clients::FailoverClients;
+use crate::actors::failover_clients::measuring::MeasuringClients;
 use crate::actors::proxy::Proxy;
 use crate::actors::quiet_clients::QuietClients;
 use crate::actors::v2_clients::V2Clients;
@@ -152,6 +153,7 @@ impl World {
         self.actors.v2_clients = V2Clients::start(&mut self.env);
         self.actors.failover_clients.start(&mut self.env);
         self.actors.quiet_clients = QuietClients::start(&mut self.env);
+        self.actors.measuring_clients = MeasuringClients::start(&mut self.env);
         archive::begin(&mut self.env, &mut self.oracles);
         if !self.env.is_embedded {
             self.env.events.push(self.now(), queue::TICKS, Event::Tick);

@@ -48,6 +48,78 @@ fn a_skipped_fault_is_logged_and_reported() {
     assert_eq!(log.lines().filter(|line| line.contains("did not happen")).count(), 2, "{log}");
 }
 
+/// Returns the value in the line of a run's output that has this label.
+fn figure<'a>(output: &'a str, label: &str) -> &'a str {
+    let line = output.lines().find_map(|line| line.trim_start().strip_prefix(label));
+    line.unwrap_or_else(|| panic!("no {label} in {output}")).trim()
+}
+
+#[test]
+#[ignore = "slow: simulates several runs"]
+fn a_member_is_added_promoted_and_replaced() {
+    let text = "1s add-member member=m4 as=learner\n2s promote-member member=m4\n\
+                7s remove-member member=m1\n8s add-member member=m1\n10s remove-member member=leader";
+    let log = log("membership", text);
+    assert!(!log.contains("did not happen"), "{log}");
+    let changes = ["members that joined", "learners promoted", "members that left"].map(|label| figure(&log, label));
+    assert_eq!(changes, ["2", "1", "2"], "{log}");
+}
+
+#[test]
+#[ignore = "slow: simulates several runs"]
+fn a_write_takes_the_round_trips_from_its_client_to_a_quorum() {
+    let latency = |near: &str| {
+        let text = format!(
+            "set members=3\nlink from=m3 round-trip=80ms\nset clients-near={near}\n\
+                            0s prioritize member=m1\nset duration=40s"
+        );
+        figure(&log("latency", &text), "write-latency: ").trim_end_matches("ms").parse::<u64>().unwrap()
+    };
+    assert!(latency("m1") < 10);
+    assert!((80..100).contains(&latency("m3")));
+}
+
+#[test]
+#[ignore = "slow: simulates several runs"]
+fn an_outage_loses_the_leases_that_it_outlasts() {
+    let lost = |ttl: &str| {
+        let log = log("leases", &format!("set lease-ttl={ttl}\n3s power member=m1,m2 down=6s"));
+        figure(&log, "lost-leases: ").to_owned()
+    };
+    assert_eq!([lost("4s"), lost("20s")], ["3", "0"]);
+}
+
+#[test]
+#[ignore = "slow: simulates several runs"]
+fn a_search_shrinks_a_missed_expectation_and_merges_the_figures_of_all_seeds() {
+    let text = "1s wall-clock member=m2\n2s power member=leader down=3s\n3s pause member=m1 span=1ms\n\
+                expect write-pause<500ms\nexpect lost-leases=0";
+    let path = file("missed", text);
+    let directories = ["0", "1", "all"].map(|name| format!("{}-{name}", path.display()));
+    for (shard, out) in directories[..2].iter().enumerate() {
+        let (shard, schedule) = (format!("--shard={shard}/2"), format!("--schedule={}", path.display()));
+        let (code, output) = run(&["search", "--seeds=0..4", "--shrink-cpu=30", &shard, &schedule, "--out", out]);
+        assert!(code == Some(1) && output.contains("FAILED: 2 of 2 seeds missed an expectation"), "{output}");
+        assert!(!output.contains("a client logs in"), "{output}");
+    }
+    let shrunk = fs::read_to_string(format!("{}/schedule.txt", directories[0])).unwrap();
+    let faults = Vec::from_iter(shrunk.lines().filter(|line| line.contains(" member=")));
+    assert_eq!(faults, ["2s power member=leader down=3s"], "{shrunk}");
+    assert!(shrunk.contains("\nexpect write-pause<500ms\n"), "{shrunk}");
+
+    let (code, output) = run(&["search", "--merge", &directories[0], &directories[1], "--out", &directories[2]]);
+    assert!(
+        code == Some(1) && output.contains("<500ms: MISSED in 4 of 4 seeds") && output.contains("=0: met"),
+        "{output}"
+    );
+    let json: serde_json::Value =
+        serde_json::from_str(&fs::read_to_string(format!("{}/results.json", directories[2])).unwrap()).unwrap();
+    let pause = &json["kinds"][path.to_str().unwrap()]["figures"]["write-pause"];
+    assert!(pause["missed"] == 4 && pause["min"].as_u64() >= Some(500), "{pause}");
+    directories.iter().for_each(|directory| fs::remove_dir_all(directory).unwrap());
+    fs::remove_file(path).unwrap();
+}
+
 #[test]
 #[cfg(feature = "mutants")]
 fn each_committed_scenario_passes_and_fails_with_the_mutant_of_its_bug() {

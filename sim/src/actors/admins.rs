@@ -10,6 +10,7 @@ use quorate_core::error::Error;
 use quorate_core::{LogIndex, NodeId};
 use quorate_member::status::Status;
 
+use self::planned::PlannedChanges;
 use super::Actor;
 use super::provisioning::set_up_machines;
 use crate::devices::time::{Nanos, SECOND};
@@ -24,10 +25,13 @@ use crate::oracles::quorum_budget::may_remove;
 use crate::oracles::{Oracle, Oracles, Verdict};
 use crate::plan::addresses::peer_url;
 use crate::plan::call::{Answer, CallError};
+use crate::plan::schedule::Fault;
 use crate::plan::swarm::Stream;
 use crate::plan::wire;
 use crate::plan::workload::Token;
 use crate::plan::workload::members::{Admin, Pending, Task, encode};
+
+mod planned;
 
 /// The administrators of a run in which the membership changes.
 pub(crate) struct Admins {
@@ -35,6 +39,8 @@ pub(crate) struct Admins {
     admins: Vec<Admin>,
     /// The identity in each administrator's latest request, and the last committed entry when that was sent.
     authors: Vec<(Option<Token>, LogIndex)>,
+    /// The changes of a scenario. If it has some, the last administrator makes them, and nothing else.
+    planned: PlannedChanges,
 }
 
 impl Actor for Admins {
@@ -47,7 +53,7 @@ impl Actor for Admins {
     }
 
     fn schedule(&mut self, env: &mut Env) {
-        for admin in 0..self.admins.len() {
+        for admin in 0..env.setup.admins() {
             let at = env.setup.clients_from + self.admins[admin].think_time(SECOND);
             let link = env.admin_links.start + admin;
             env.events.push(at, queue::client(link, 2), Event::ClientStep { link, timer: 0 });
@@ -67,10 +73,15 @@ impl Actor for Admins {
         if admin.chance(1, 10) {
             admin.switch_member(&members);
         }
-        let task =
-            if env.stage.is_final() { admin.next_after_faults() } else { Some(admin.next(&free, &removable, alarmed)) };
-        let Some(task) = task else { return };
+        let task = if follows_plan(env, number) {
+            self.planned.next(env, oracles, now, admin)
+        } else if env.stage.is_final() {
+            admin.next_after_faults()
+        } else {
+            Some(admin.next(&free, &removable, alarmed))
+        };
         env.requested_removals[number] = admin.removing;
+        let Some(task) = task else { return };
         if let Task::Promote(id) = task {
             let commit = committed_by_all(env);
             oracles.membership.observe_promotion_request(id, commit);
@@ -83,7 +94,8 @@ impl Actor for Admins {
         let asked = format!("{task:?}");
         let floor = oracles.membership.floor();
         let call = CallId { client: link, call: admin.caller.start(|_| Pending { task, floor }) };
-        let (member, timeout) = (admin.caller.member, admin.request_timeout());
+        let member = admin.caller.member;
+        let timeout = if follows_plan(env, number) { planned::TIMEOUT } else { admin.request_timeout() };
         env.recorder.note(now, || TimelineEvent::RequestSent { client: link, call: call.call, member, text: asked });
         let token = env.identity(now, link);
         self.authors[number] = (token.clone(), oracles.consensus.last_committed());
@@ -114,6 +126,12 @@ impl Actor for Admins {
                 self.admins[number].may_still_remove |= matches!(task, Task::Remove(_))
             }
         }
+        if follows_plan(env, number) {
+            // An administrator that knows of a learner would promote it after the faults.
+            self.admins[number].known.clear();
+            planned::wake(env, now + planned::PAUSE, link);
+            return Ok(());
+        }
         let members = env.members();
         let pause = env.setup.churn.map_or(SECOND, |churn| churn.pause);
         let admin = &mut self.admins[number];
@@ -133,10 +151,22 @@ impl Actor for Admins {
 
 impl Admins {
     pub(super) fn new(env: &mut Env) -> Self {
-        let links = env.add_client_links(env.setup.admins());
+        let has_plan = env.setup.all_faults().any(|fault| fault.changes_membership());
+        let links = env.add_client_links(env.setup.admins() + usize::from(has_plan));
         (env.admin_links, env.requested_removals) = (links.clone(), vec![None; links.len()]);
         let admin = |n| Admin::new(env.setup.stream(Stream::Churn, n + 1), n % env.setup.members);
-        Self { admins: (0..links.len()).map(admin).collect(), authors: vec![(None, LogIndex(0)); links.len()], links }
+        let (admins, authors) = ((0..links.len()).map(admin).collect(), vec![(None, LogIndex(0)); links.len()]);
+        Self { links, admins, authors, planned: PlannedChanges::default() }
+    }
+
+    /// Begins the change of the membership in a scenario's `line`, once the earlier changes are over.
+    pub(crate) fn plan_change(&mut self, env: &mut Env, now: Nanos, line: usize, fault: Fault) {
+        self.planned.add(env, now, self.links.end - 1, line, fault);
+    }
+
+    /// Whether a change that was planned for `line` has not taken effect.
+    pub(crate) fn lacks_change(&self, line: usize) -> bool {
+        self.planned.lacks(line)
     }
 
     /// Checks that a change succeeds for the root role, and for no other.
@@ -224,7 +254,7 @@ impl Admins {
         if !matches!(task, Task::List(_)) {
             oracles.membership.check_reply(&MemberReply::Changed(&list), floor)?;
         }
-        let delay = self.admins[number].delay();
+        let delay = if follows_plan(env, number) { planned::START_DELAY } else { self.admins[number].delay() };
         set_up_machines(env, oracles, now, &list, delay);
         let admin = &mut self.admins[number];
         if admin.removing.is_some_and(|id| list.iter().all(|member| member.id != id.0)) {
@@ -286,6 +316,11 @@ impl Admins {
         }
         Ok(())
     }
+}
+
+/// Whether the administrator with this number makes the changes of a scenario, instead of random ones.
+fn follows_plan(env: &Env, number: usize) -> bool {
+    number == env.setup.admins()
 }
 
 /// Returns the commit index that every running voter has reached.

@@ -21,6 +21,7 @@ use crate::plan::call::Answer;
 
 mod client;
 mod endpoints;
+pub(crate) mod measuring;
 mod statuses;
 mod watch;
 

@@ -3,6 +3,7 @@
 //! `docs/reference/simulator.md` documents the fields that other programs may use.
 
 mod coverage;
+pub(super) mod distribution;
 mod junit;
 
 use std::fs;
@@ -98,10 +99,11 @@ pub(super) struct Problem {
 }
 
 impl Results {
-    /// Returns the failed seeds. Contradictions come first, and then the lowest seed, whichever thread has finished first.
+    /// Returns the failed seeds. Contradictions come first and missed expectations last. Within a class, the lowest seed
+    /// comes first, whichever thread has finished first.
     pub(super) fn failures(&self) -> Vec<(u64, &Finding)> {
         let mut failures = Vec::from_iter(self.seeds.iter().filter_map(|it| Some((it.seed, it.failure.as_ref()?))));
-        failures.sort_by_key(|(seed, failure)| (!failure.is_contradiction(), *seed));
+        failures.sort_by_key(|(seed, failure)| (!failure.is_contradiction(), failure.is_missed_expectation(), *seed));
         failures
     }
 
@@ -158,6 +160,10 @@ impl Finding {
 
     pub(super) fn is_contradiction(&self) -> bool {
         self.class == Class::Contradiction.to_string()
+    }
+
+    pub(super) fn is_missed_expectation(&self) -> bool {
+        self.class == Class::MissedExpectation.to_string()
     }
 
     /// Returns the message without the name of the oracle.

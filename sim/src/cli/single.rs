@@ -20,6 +20,7 @@ use crate::explain::page::page;
 use crate::explain::view::View;
 use crate::modes::kinds::Kind;
 use crate::modes::report::{Recording, Report};
+use crate::oracles::figures::Measurement;
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 
@@ -126,6 +127,9 @@ fn print_run(
     events.iter().try_for_each(|line| writeln!(out, "{line}"))?;
     for fault in report.missed_faults.iter().filter(|_| run.schedule.is_some()) {
         writeln!(out, "this fault did not happen: {fault}")?;
+    }
+    for Measurement { figure, value, .. } in &report.figures {
+        writeln!(out, "{figure}: {}", figure.format(*value))?;
     }
     // A pipe or a file always gets all counters, because scripts parse them.
     if !arguments.verbose && io::stdout().is_terminal() {

@@ -25,13 +25,15 @@ const IDENTITY_SPAN: Nanos = 700 * MILLI;
 #[derive(Clone, Debug)]
 pub(crate) struct ClientLink {
     pub(crate) rng: Rng,
+    /// Whether the client is in the place that a what-if scenario gives it. Any other client is near all members.
+    pub(crate) is_placed: bool,
     last_request_at: Nanos,
     last_reply_at: Nanos,
 }
 
 impl ClientLink {
     pub(crate) fn new(rng: Rng) -> Self {
-        Self { rng, last_request_at: 0, last_reply_at: 0 }
+        Self { rng, is_placed: false, last_request_at: 0, last_reply_at: 0 }
     }
 }
 
@@ -71,8 +73,16 @@ impl Env {
 
     /// Sends a message from the client on `link`. `event` is its arrival.
     pub(crate) fn send_from_client(&mut self, now: Nanos, link: usize, event: Event) {
-        let at = self.request_arrival(now, link);
+        // A request takes the whole round trip, because the sender of an answer is not known when the answer is sent.
+        let distance = event.receiver().map_or(0, |member| self.client_round_trip(link, member));
+        let at = self.request_arrival(now, link) + distance;
         self.events.push(at, queue::client(link, 0), event);
+    }
+
+    /// Returns the time that the distance between the client on `link` and `member` adds to a round trip.
+    pub(crate) fn client_round_trip(&self, link: usize, member: usize) -> Nanos {
+        let what_if = self.setup.what_if.as_ref().filter(|_| self.client_links[link].is_placed);
+        what_if.map_or(0, |what_if| what_if.client_round_trip(member))
     }
 
     /// Delays an event for the client on `link` until that client's pause ends.

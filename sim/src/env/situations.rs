@@ -5,6 +5,7 @@
 //! situation, add a line to the table. Either name a counter of [`Totals`] there, or call [`Situations::note`].
 
 mod features;
+mod possible;
 
 use super::totals::Totals;
 use crate::devices::time::Nanos;

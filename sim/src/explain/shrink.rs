@@ -42,6 +42,9 @@ const RECURRENCE_CPU_SECONDS: f64 = 5.0;
 /// Variations in which each candidate is tried, by round.
 const VARIATIONS: [u64; 5] = [1, 2, 5, 12, 30];
 
+/// Variations in which each candidate is tried if the run has missed an expectation.
+const MISS_VARIATIONS: u64 = 3;
+
 /// A run with this many events gets no further round. It is easy to read, and the last rounds take the longest.
 const EVENTS_ENOUGH: usize = 3;
 
@@ -278,10 +281,14 @@ pub(crate) fn shrink(
 ) -> Option<Shrunk> {
     let violation = report.violation.clone()?;
     let began = cpu_seconds();
-    let scripted = if setup.script.is_some() { vec![setup.clone()] } else { with_script(scheduler, &setup) };
+    let is_miss = violation.0.class() == Class::MissedExpectation;
+    let scripted = if setup.script.is_some() || is_miss { vec![setup.clone()] } else { with_script(scheduler, &setup) };
     let events_before = scripted.first().map_or(0, |setup| events(setup).len());
     let best = Shrunk { setup, violation, events_before, runs: 1, cpu_seconds: 0.0, recurrence: None, scenario: None };
     let mut search = Search { scheduler, best, began, deadline: EVENTS_SHARE * cpu_seconds_max, variations: 8, tell };
+    if is_miss {
+        return Some(search.shrink_faults(cpu_seconds_max));
+    }
     // If no scripted run fails, clients stay random and only faults are removed.
     let _ = scripted.iter().any(|scripted| search.fails(scripted));
     for variations in VARIATIONS {
@@ -315,6 +322,18 @@ pub(crate) fn shrink(
 }
 
 impl Search<'_> {
+    /// Shrinks a run that has missed an expectation. Only faults are removed, because other times, settings or clients would
+    /// answer another question than the user's.
+    fn shrink_faults(mut self, cpu_seconds_max: f64) -> Shrunk {
+        self.variations = MISS_VARIATIONS;
+        self.deadline = SETTINGS_SHARE * cpu_seconds_max;
+        self.drop_events();
+        self.make_plain_scenario();
+        self.deadline = cpu_seconds_max.max(self.best.cpu_seconds + RECURRENCE_CPU_SECONDS);
+        self.count_recurrence();
+        self.best
+    }
+
     fn is_over(&self) -> bool {
         self.best.cpu_seconds >= self.deadline
     }

@@ -68,7 +68,8 @@ impl Host<'_> {
             Rpc::Range => pb::RangeRequest::decode(request.clone()).is_ok_and(|range| !range.serializable),
             _ => false,
         };
-        let is_drawn = stream(self.env.setup.seed, Stream::Process, 1_000).chance(1, 2);
+        let is_drawn =
+            stream(self.env.setup.seed, Stream::Process, 1_000).chance(1, 2) && !self.env.setup.is_realistic();
         // Only the gate keeps clients from a new cluster until its log shows that it awaits a restore.
         is_linearizable && is_drawn && !self.env.is_healed && !self.env.is_embedded && !self.oracles.awaits_restore()
     }

@@ -10,6 +10,7 @@ use crate::env::timeline::Timeline;
 pub(crate) use crate::env::totals::Totals;
 use crate::migration::{Count, Counts};
 use crate::oracles::Violation;
+use crate::oracles::figures::Measurement;
 use crate::plan::schedule::ScheduledFault;
 use crate::plan::script::ClientAction;
 use crate::plan::swarm::Setup;
@@ -25,7 +26,7 @@ pub(crate) struct Report {
     pub events: u64,
     /// Counters of what happened.
     pub totals: Totals,
-    /// The contradiction, or else the first suspicion, and its time in simulated nanoseconds.
+    /// The contradiction, or else a missed expectation, or else the first suspicion, and its time in simulated nanoseconds.
     pub violation: Option<(Violation, u64)>,
     /// [`Recording::log`], if requested.
     pub log: Option<Vec<String>>,
@@ -37,6 +38,8 @@ pub(crate) struct Report {
     pub timeline: Option<Timeline>,
     /// The faults of the schedule that have not happened.
     pub(crate) missed_faults: Vec<String>,
+    /// The figures of a what-if scenario.
+    pub(crate) figures: Vec<Measurement>,
     /// With the timeline, the setup of the cluster.
     pub(crate) setup: Option<Setup>,
     /// The situations that the run has reached.

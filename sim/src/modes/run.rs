@@ -5,8 +5,9 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::modes::report::{Recording, Report};
 use crate::modes::{archive, disasters};
-use crate::oracles::Verdict;
+use crate::oracles::figures::Figures;
 use crate::oracles::panics::{catch_panic, on_own_thread};
+use crate::oracles::{Class, Verdict};
 use crate::plan::scheduler::Scheduler;
 use crate::plan::swarm::Setup;
 use crate::simulation::World;
@@ -45,7 +46,11 @@ fn simulate(scheduler: Scheduler, mut world: World) -> Report {
 
 /// Returns the report of a simulation that has ended with `verdict`. Call it on the thread of that simulation.
 pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
-    let violation = world.conclude(verdict);
+    let violation = match world.conclude(verdict) {
+        Some((violation, at)) if violation.class() == Class::Contradiction => Some((violation, at)),
+        // A search may tolerate a suspicion, so that must not hide a missed expectation.
+        other => world.figures().and_then(Figures::first_miss).or(other),
+    };
     Report {
         seed: world.env.setup.seed,
         setup: world.env.recorder.timeline.is_some().then(|| Setup::clone(&world.env.setup)),
@@ -58,6 +63,7 @@ pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
         hash: world.env.trace.hash(),
         events: world.env.trace.events(),
         missed_faults: world.missed_faults(),
+        figures: world.figures().map(Figures::measurements).unwrap_or_default(),
         totals: world.env.totals,
         client_actions: world.env.recorder.client_actions.take(),
         leader_faults: std::mem::take(&mut world.env.recorder.leader_faults),

@@ -64,6 +64,9 @@ pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
         | Fault::Uplink { .. }
         | Fault::Prioritize { .. }
         | Fault::Outage { .. }
+        | Fault::AddMember { .. }
+        | Fault::PromoteMember { .. }
+        | Fault::RemoveMember { .. }
         | Fault::Backup { .. }
         | Fault::Restore { .. } => {}
     }

@@ -85,6 +85,9 @@ fn disturbed_by(fault: Fault) -> Option<Disturbed> {
         | Fault::HugeEntries { .. }
         | Fault::SlowCompaction { .. }
         | Fault::Bloat { .. }
+        | Fault::AddMember { .. }
+        | Fault::PromoteMember { .. }
+        | Fault::RemoveMember { .. }
         | Fault::Backup { .. }
         | Fault::Restore { .. }
         | Fault::Prioritize { .. } => None,
@@ -194,6 +197,8 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
         Fault::LoseObject { position } => return lose_object(env, oracles, position),
         // The proxy is a client, so `World` passes its faults on.
         Fault::RestartProxy { .. } | Fault::BreakProxy { .. } => {}
+        // `World` passes these on to an administrator.
+        Fault::AddMember { .. } | Fault::PromoteMember { .. } | Fault::RemoveMember { .. } => {}
         Fault::Backup { member } => return oracles.may_save_backup(env, member),
         // `World` passes it on to the operator, who needs an earlier backup or a new one.
         Fault::Restore { .. } => return oracles.has_backup || oracles.backup_source(env).is_some(),
@@ -251,7 +256,7 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
 /// Makes the leader look dead to the members that `fault` separates from it. A cut of one of its links deceives all members,
 /// so a successor may be elected while the leader still has a quorum.
 fn feign_death(env: &mut Env, now: Nanos, fault: Fault) {
-    let Some(leader) = env.leader().filter(|_| !env.is_embedded) else { return };
+    let Some(leader) = env.leader().filter(|_| !env.is_embedded && !env.setup.is_realistic()) else { return };
     match fault {
         Fault::Partition { side, span } => {
             env.restart_sidecar(now, leader, span, |member| (side >> member) & 1 != (side >> leader) & 1);

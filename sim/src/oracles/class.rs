@@ -16,6 +16,8 @@ pub enum Class {
     Contradiction,
     /// A member missed a deadline, or differed from the model of a policy. The deadline or the model may be wrong.
     Suspicion,
+    /// The cluster kept its promises, but exceeded a bound in an `expect` line of its scenario.
+    MissedExpectation,
 }
 
 impl Class {
@@ -27,6 +29,9 @@ impl Class {
             Self::Suspicion => {
                 "A member missed a deadline or differed from the model of a policy, which does not prove a bug."
             }
+            Self::MissedExpectation => {
+                "The cluster exceeded a bound that the scenario sets, which does not prove a bug."
+            }
         }
     }
 }
@@ -36,6 +41,7 @@ impl fmt::Display for Class {
         f.pad(match self {
             Self::Contradiction => "contradiction",
             Self::Suspicion => "suspicion",
+            Self::MissedExpectation => "missed expectation",
         })
     }
 }
@@ -84,7 +90,7 @@ impl Class {
     /// Returns a test's error of this class.
     pub(crate) fn error(self, text: String) -> Box<dyn Error> {
         match self {
-            Self::Contradiction => text.into(),
+            Self::Contradiction | Self::MissedExpectation => text.into(),
             Self::Suspicion => Suspicion(text).into(),
         }
     }

@@ -263,6 +263,16 @@ oracles! {
     TimeLimit = "time limit" in ["api/chaos/trial.rs", "api/chaos/watchdog.rs"],
     /// The test of an application does not return before its faults have begun.
     Usage = "usage" in ["api/chaos/trial.rs"],
+    /// The longest time without an acknowledged write is as short as the scenario expects.
+    WritePause = "write-pause" in ["oracles/figures.rs"],
+    /// The median time of an acknowledged write is as short as the scenario expects.
+    WriteLatency = "write-latency" in ["oracles/figures.rs"],
+    /// No more of the writer's puts fail than the scenario expects.
+    FailedCalls = "failed-calls" in ["oracles/figures.rs"],
+    /// The holders lose no more leases than the scenario expects.
+    LostLeases = "lost-leases" in ["oracles/figures.rs"],
+    /// No more leaders are elected than the scenario expects.
+    LeaderChanges = "leader-changes" in ["oracles/figures.rs"],
     /// Two runs of a seed have the same trace.
     Determinism = "determinism" in ["cli/determinism.rs"],
     /// In every small run, clients see one linearizable history, and all members serve soon after the last fault.

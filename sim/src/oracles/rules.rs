@@ -212,7 +212,7 @@ impl Observer for Checker {
         match result {
             Ok(()) => {}
             Err(Breach { class: Class::Suspicion, text }) => _ = self.broken.missed_policy.set(text),
-            Err(Breach { class: Class::Contradiction, text }) => {
+            Err(Breach { class: Class::Contradiction | Class::MissedExpectation, text }) => {
                 _ = self.broken.unsafe_step.set(text);
                 self.rules = None;
             }

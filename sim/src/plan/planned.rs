@@ -239,6 +239,13 @@ faults! {
 
     // Leadership and membership
 
+    /// [Adds](#membership) a member on this machine, as a voter or a learner, and starts it half a second later.
+    "add-member" AddMember { member: Member, standing as "as": Word = "voter" }
+        => "The operator begins to add {} as a {standing}", Name(member);
+    /// Promotes the learner once it has caught up.
+    "promote-member" PromoteMember { member: Member } => "The operator begins to promote {}", Name(member);
+    /// Removes the member, and switches it off.
+    "remove-member" RemoveMember { member: Member } => "The operator begins to remove {}", Name(member);
     /// Asks the leader to hand over to this member, or to step down if it is this member.
     "transfer" Transfer { member: Member } => "The leadership is moved to or from {}", Name(member);
     /// Sets the member's leader priority.

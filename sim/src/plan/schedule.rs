@@ -7,6 +7,8 @@ use crate::devices::network::LinkSelector;
 use crate::devices::time::{MICRO, Nanos};
 
 pub(crate) mod aim;
+pub(crate) mod distance;
+pub(crate) mod expectation;
 pub(super) mod fields;
 pub(crate) mod file;
 
@@ -21,6 +23,15 @@ words! {
     Keep "keep",
     /// The users of the backup replace those of the cluster.
     Replace "replace"
+}
+
+words! {
+    /// The part that an [added member](Fault::AddMember) plays.
+    pub Standing:
+    /// The member gets its vote once it has caught up.
+    Voter "voter",
+    /// The member has no vote until it is promoted.
+    Learner "learner"
 }
 
 words! {
@@ -406,6 +417,23 @@ pub enum Fault {
         /// The time until the member restarts.
         down: Nanos,
     },
+    /// An operator adds a member, and starts it.
+    AddMember {
+        /// The machine of the new member.
+        member: usize,
+        /// Whether the member is a voter or a learner.
+        standing: Standing,
+    },
+    /// An operator promotes a learner.
+    PromoteMember {
+        /// The learner.
+        member: usize,
+    },
+    /// An operator removes a member, and switches it off.
+    RemoveMember {
+        /// The affected member.
+        member: usize,
+    },
     /// An operator saves a backup.
     Backup {
         /// The member that sends the backup.
@@ -450,9 +478,17 @@ impl Fault {
                 | Self::Outage { .. }
                 | Self::Flags { .. }
                 | Self::Force { .. }
+                | Self::AddMember { .. }
+                | Self::PromoteMember { .. }
+                | Self::RemoveMember { .. }
                 | Self::Backup { .. }
                 | Self::Restore { .. }
         )
+    }
+
+    /// Whether an operator adds, promotes or removes a member. Only a scenario has these faults.
+    pub(crate) fn changes_membership(&self) -> bool {
+        matches!(self, Self::AddMember { .. } | Self::PromoteMember { .. } | Self::RemoveMember { .. })
     }
 
     /// Returns this fault with all times rounded down to microseconds, the resolution of schedule files.
@@ -507,6 +543,9 @@ impl Fault {
             | Self::Reconfigure { .. }
             | Self::Prioritize { .. }
             | Self::Outage { .. }
+            | Self::AddMember { .. }
+            | Self::PromoteMember { .. }
+            | Self::RemoveMember { .. }
             | Self::Backup { .. }
             | Self::Restore { .. } => 0,
         }

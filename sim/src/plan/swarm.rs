@@ -36,6 +36,7 @@ pub(super) mod settings;
 pub(crate) mod small_disks;
 mod v2;
 mod variant;
+pub(crate) mod what_if;
 mod whole_run;
 mod writer;
 
@@ -48,6 +49,7 @@ use faults::draw_schedule;
 use policies::Policies;
 use proxy::ProxySetup;
 use small_disks::SmallDisks;
+use what_if::WhatIf;
 
 /// Random streams, one per purpose: additional draws for one purpose do not change the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -363,6 +365,8 @@ pub(crate) struct Setup {
     /// The time at which all random streams are replaced, and the number that selects the new streams. See
     /// `swarm/variant.rs`.
     pub future: Option<(Nanos, u64)>,
+    /// The round trips, the measuring clients and the expectations, if the run is a what-if scenario.
+    pub what_if: Option<WhatIf>,
     /// The clients' actions. If `None`, clients choose their actions randomly.
     pub script: Option<Arc<[ClientAction]>>,
 }
@@ -475,6 +479,7 @@ impl Setup {
             schedule: Vec::new(),
             aimed_faults: Vec::new(),
             future: None,
+            what_if: None,
             script: None,
         };
         setup.small_disks = choices.has_small_disks.then(|| setup.draw_small_disks());

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
 use quorate_core::request::{KeyRange, PutRequest, RangeRequest};
-use quorate_core::{Instant, LeaseId, Revision};
+use quorate_core::{Instant, LeaseId, Revision, Ttl};
 use quorate_jepsen::history::Op;
 use quorate_member::client::{Call, Kind, Lease, Mode, Outcome};
 
@@ -46,7 +46,7 @@ pub(super) struct Client {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Work {
+pub(super) enum Work {
     Put,
     Get,
     Grant,
@@ -55,18 +55,20 @@ enum Work {
 
 /// A call with all of its attempts.
 #[derive(Clone, Copy)]
-struct Job {
-    work: Work,
+pub(super) struct Job {
+    pub(super) work: Work,
+    /// The TTL that a grant asks for.
+    ttl: Ttl,
     kind: Kind,
     call: Call,
-    began: Instant,
+    pub(super) began: Instant,
     /// When the next attempt may begin.
     due: Instant,
     /// The attempt in flight, with the number of its call.
     attempt: Option<(Attempt, u64)>,
 }
 
-enum Ended {
+pub(super) enum Ended {
     Replied(Bytes),
     /// A quota, an alarm or the disks forbid the call.
     Forbidden,
@@ -76,14 +78,24 @@ enum Ended {
 }
 
 impl Job {
-    fn new(work: Work, began: Instant, flaw: Option<Flaw>) -> Self {
+    pub(super) fn new(work: Work, began: Instant, flaw: Option<Flaw>) -> Self {
         let kind = match work {
             Work::Put if flaw == Some(Flaw::RepeatsWrites) => Kind::Read,
             Work::Put | Work::Grant => Kind::Write,
             Work::Get => Kind::Read,
             Work::Renew(_) => Kind::Renewal,
         };
-        Self { work, kind, call: Call::new(kind, Some(COMMAND_TIMEOUT)), began, due: began, attempt: None }
+        Self { work, ttl: TTL, kind, call: Call::new(kind, Some(COMMAND_TIMEOUT)), began, due: began, attempt: None }
+    }
+
+    pub(super) fn with_ttl(self, ttl: Ttl) -> Self {
+        Self { ttl, ..self }
+    }
+
+    /// Returns the times at which [`Job::advance`] may have something to do.
+    pub(super) fn deadlines(&self, endpoints: &Endpoints) -> [Instant; 2] {
+        let next = self.attempt.map_or(self.due, |(attempt, _)| endpoints.abandon_at(&self.call, attempt));
+        [next, self.began + COMMAND_TIMEOUT]
     }
 
     fn request(&self, client: usize, is_scripted: bool) -> RequestKind {
@@ -92,13 +104,13 @@ impl Job {
         RequestKind::Task(Task::Op(match self.work {
             Work::Put => Op::Put(PutRequest::new(KEY, format!("{:015} by {client}", self.began.0).into_bytes())),
             Work::Get => Op::Range(RangeRequest::new(KeyRange::Key(KEY.into()))),
-            Work::Grant => Op::LeaseGrant { id: is_scripted.then_some(own_id), ttl: TTL },
+            Work::Grant => Op::LeaseGrant { id: is_scripted.then_some(own_id), ttl: self.ttl },
             Work::Renew(id) => return RequestKind::KeepAlive(id),
         }))
     }
 
     /// Starts or ends an attempt. Returns the job's result once it has one.
-    fn advance(&mut self, context: &mut Context<'_>, endpoints: &mut Endpoints) -> Option<Ended> {
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, endpoints: &mut Endpoints) -> Option<Ended> {
         let now = Instant(context.now);
         let is_late = now >= self.began + COMMAND_TIMEOUT;
         let Some((attempt, number)) = self.attempt else {
@@ -213,10 +225,7 @@ impl Client {
     fn deadline(&mut self, now: Instant) -> Nanos {
         let mut times = vec![self.endpoints.take_deadline(), self.watch.deadline(&self.endpoints)];
         times.extend(self.lease.map(|(_, lease)| lease.lost_at()));
-        for job in &self.jobs {
-            let next = job.attempt.map_or(job.due, |(attempt, _)| self.endpoints.abandon_at(&job.call, attempt));
-            times.extend([next, job.began + COMMAND_TIMEOUT]);
-        }
+        times.extend(self.jobs.iter().flat_map(|job| job.deadlines(&self.endpoints)));
         // A call that is already due waits for an endpoint, and the balancer has set the time of its next try.
         times.into_iter().filter(|at| *at > now).map(|at| at.0).fold(now.0 + SECOND, Nanos::min)
     }

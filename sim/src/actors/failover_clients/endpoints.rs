@@ -14,12 +14,14 @@ use super::statuses::report_of_probe;
 use super::{Context, Flaw};
 use crate::devices::time::{MILLI, Nanos, SECOND};
 use crate::env::Env;
+use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
 use crate::env::situations::Situation;
 use crate::oracles::Violation;
 use crate::plan::call::{Answer, CallError};
 use crate::plan::script::RequestKind;
 use crate::plan::swarm::Stream;
+use crate::plan::swarm::what_if::WhatIf;
 use crate::plan::wire;
 use crate::plan::workload::client::{ClientRequest, encode_request};
 use crate::plan::workload::operator::Task;
@@ -28,6 +30,10 @@ use crate::plan::workload::operator::Task;
 const DIAL_TIMEOUT: Nanos = 2 * SECOND;
 /// The time in which a member accepts or refuses a connection, or refuses a probe.
 const ROUND_TRIP: Nanos = MILLI;
+/// TCP repeats a packet this often, so a connection breaks this soon after its machine has power again.
+const RETRANSMISSION: Nanos = 200 * MILLI;
+/// TCP repeats the first packet of a connection after this time, which has the effect of a new attempt.
+const SYN_RETRANSMISSION: Nanos = SECOND;
 /// The first number of the random streams for statuses. The lower numbers belong to the links.
 const STATUS_STREAMS: usize = 1 << 20;
 
@@ -48,8 +54,10 @@ enum Check {
 }
 
 pub(super) struct Endpoints {
-    /// The client's number, which is also the machine of its first endpoint.
+    /// The client's number.
     pub(super) number: usize,
+    /// The machine behind each endpoint.
+    machines: Vec<usize>,
     /// The client's link in the simulation.
     pub(super) client: usize,
     /// Draws the statuses of failed requests.
@@ -62,8 +70,8 @@ pub(super) struct Endpoints {
     /// The action in flight for each endpoint.
     checks: Vec<Option<(Link, Check)>>,
     calls_sent: u64,
-    /// The requests that members may be working on, by call number, each with the time at which it was sent.
-    in_flight: BTreeMap<u64, (ClientRequest, Nanos)>,
+    /// The requests that members may be working on, by call number, each with the time at which it was sent and its member.
+    in_flight: BTreeMap<u64, (ClientRequest, Nanos, usize)>,
     /// The latest answer, with its call number.
     answer: Option<(u64, Answer)>,
 }
@@ -73,6 +81,8 @@ impl Endpoints {
         let machines = env.machines.len();
         Self {
             number,
+            // Each client lists the machines in a different order.
+            machines: (0..machines).map(|endpoint| (number + endpoint) % machines).collect(),
             client,
             rng: env.setup.stream(Stream::Client, STATUS_STREAMS + number),
             balancer: Balancer::new(mode, machines),
@@ -85,9 +95,17 @@ impl Endpoints {
         }
     }
 
-    /// Returns the machine behind `link`. Each client lists the machines in a different order.
+    /// Returns the endpoints of a client in the place that `what_if` gives it. It prefers the nearest machines.
+    pub(super) fn placed(env: &mut Env, what_if: &WhatIf, number: usize, client: usize) -> Self {
+        env.client_links[client].is_placed = true;
+        let mut endpoints = Self::new(env, number, client, Mode::Sticky);
+        endpoints.machines.sort_by_key(|machine| (what_if.client_round_trip(*machine), *machine));
+        endpoints
+    }
+
+    /// Returns the machine behind `link`.
     pub(super) fn member(&self, link: Link) -> usize {
-        (self.number + link.endpoint) % self.checks.len()
+        self.machines[link.endpoint]
     }
 
     pub(super) fn calls_in_flight(&self) -> usize {
@@ -134,7 +152,7 @@ impl Endpoints {
         context.oracles.audit.observe_request(now, client, call, &request, token.as_ref());
         let (member, timeout) = (self.member(link), PROBE_TIMEOUT.as_secs() * SECOND);
         context.env.send_and_note(now, CallId { client, call }, member, encode_request(&request), token, timeout);
-        self.in_flight.insert(call, (request, now));
+        self.in_flight.insert(call, (request, now, member));
         self.calls_sent = call;
         call
     }
@@ -147,7 +165,14 @@ impl Endpoints {
         call: u64,
         answer: Option<Answer>,
     ) -> Result<bool, Violation> {
-        let Some((request, sent)) = self.in_flight.remove(&call) else { return Ok(false) };
+        if let Some(Err(error @ (CallError::Broken | CallError::Refused))) = &answer
+            && self.in_flight.get(&call).is_some_and(|(.., member)| self.is_silent(env, *member))
+        {
+            let event = Event::Answer { call: CallId { client: self.client, call }, answer: Err(error.clone()) };
+            env.events.push(*now + RETRANSMISSION, queue::client(self.client, 1), event);
+            return Ok(false);
+        }
+        let Some((request, sent, _)) = self.in_flight.remove(&call) else { return Ok(false) };
         for (_, check) in self.checks.iter_mut().flatten() {
             // The client's own timer ends a probe without an answer, so there is no status.
             if answer.is_none() && matches!(check, Check::Probe(probe) if *probe == call) {
@@ -173,6 +198,12 @@ impl Endpoints {
         }
         self.answer = Some((call, answer));
         Ok(true)
+    }
+
+    /// Whether the client hears nothing from a machine, because that has no power. This prolongs a failover, so it matters to
+    /// the clients that measure one. The others learn at once that their connection is broken.
+    fn is_silent(&self, env: &Env, member: usize) -> bool {
+        env.client_links[self.client].is_placed && !env.machines[member].is_powered && !env.is_healed
     }
 
     pub(super) fn take_answer(&mut self, call: u64) -> Option<Answer> {
@@ -205,12 +236,17 @@ impl Endpoints {
     }
 
     fn start_check(&mut self, context: &mut Context<'_>, action: Action, link: Link) -> Check {
-        let (machine, soon) = (&context.env.machines[self.member(link)], context.now + ROUND_TRIP);
+        let member = self.member(link);
+        let machine = &context.env.machines[member];
+        let soon = context.now + ROUND_TRIP + context.env.client_round_trip(self.client, member);
         let is_leaderless = machine.process.as_ref().is_some_and(|process| process.status().leader.is_none());
         let serializable = context.flaw == Some(Flaw::TrustsConnections);
         match action {
             // A paused member neither accepts nor refuses a connection.
             Action::Connect(_) if machine.paused => Check::Ends(context.now + DIAL_TIMEOUT, Report::Broken),
+            Action::Connect(_) if self.is_silent(context.env, member) => {
+                Check::Ends(context.now + SYN_RETRANSMISSION, Report::Broken)
+            }
             Action::Connect(_) if machine.process.is_none() => Check::Ends(soon, Report::Broken),
             Action::Connect(_) => Check::Ends(soon, Report::Connected),
             // A probe requires a leader.

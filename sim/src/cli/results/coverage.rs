@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_core::reach::{self, Mark};
 use serde::{Deserialize, Serialize};
 
+use super::distribution::Distribution;
 use crate::cli::run::Run;
 use crate::env::situations::Situation;
 use crate::migration::Count;
@@ -39,6 +40,9 @@ pub(crate) struct Tally {
     pub(crate) marks: Sums,
     /// For a fault of a schedule file, the number of runs in which it did not happen.
     pub(crate) missed_faults: Sums,
+    /// The figures of a what-if scenario, by their names.
+    #[serde(default)]
+    pub(crate) figures: BTreeMap<String, Distribution>,
 }
 
 fn add<N: Into<String>, C: Into<u64>>(sums: &mut Sums, counts: impl IntoIterator<Item = (N, C)>) {
@@ -67,13 +71,23 @@ impl Coverage {
                 BTreeSet::from_iter(&report.missed_faults).into_iter().map(|fault| (fault, true)),
             );
         }
+        for measurement in &report.figures {
+            tally
+                .figures
+                .entry(measurement.figure.to_string())
+                .or_default()
+                .merge(Distribution::of(run.seed, measurement));
+        }
         if let Some(counts) = &report.migration {
             tally.migrations += 1;
             let wanted = Count::ALL.iter().filter(|count| **count != Count::Stalemates);
             return add(&mut tally.situations, wanted.map(|count| (count.label(), counts.get(*count) > 0)));
         }
         let has = |situation: &Situation| report.situations.contains(situation);
-        add(&mut tally.situations, Situation::ALL.iter().map(|situation| (situation.label(), has(situation))));
+        let scenario = run.schedule.and_then(|_| run.plan().ok().flatten());
+        let possible = scenario.map(|(setup, _)| Situation::possible_in(&setup));
+        let counts = |it: &&Situation| has(it) || possible.as_ref().is_none_or(|possible| possible.contains(it));
+        add(&mut tally.situations, Situation::ALL.iter().filter(counts).map(|it| (it.label(), has(it))));
         let marks = Mark::ALL.iter().filter(|_| reach::COUNTED);
         add(&mut tally.marks, marks.map(|mark| (mark.name(), report.marks >> *mark as u16 & 1 == 1)));
         if run.kind.is_main() {
@@ -94,6 +108,9 @@ impl Coverage {
             add(&mut tally.pairs, other.pairs);
             add(&mut tally.marks, other.marks);
             add(&mut tally.missed_faults, other.missed_faults);
+            for (name, distribution) in other.figures {
+                tally.figures.entry(name).or_default().merge(distribution);
+            }
         }
     }
 

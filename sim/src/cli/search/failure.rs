@@ -4,9 +4,10 @@ use super::directory::{self, Directory};
 use crate::cli::results::Explanation;
 use crate::cli::run::Run;
 use crate::cli::{determinism, shrink, single};
+use crate::env::timeline::TimelineEvent;
 use crate::explain::story::story;
 use crate::modes::report::Recording;
-use crate::oracles::{Oracle, Violation};
+use crate::oracles::{Class, Oracle, Violation};
 
 /// The most lines of a story. The whole explanation must fit into the last 25 lines of a job's log.
 const STORY_LINES_MAX: usize = 12;
@@ -39,7 +40,13 @@ pub(super) fn explain(
             *setup = shrunk.setup;
         }
     }
-    let (report, html) = single::draw(run, plan)?;
+    let (mut report, html) = single::draw(run, plan)?;
+    if let Some(timeline) = report.timeline.as_mut().filter(|_| violation.class() == Class::MissedExpectation) {
+        // The faults and the elections explain a figure, and the writer's many requests would crowd them out.
+        timeline
+            .events
+            .retain(|it| !matches!(it.event, TimelineEvent::RequestSent { .. } | TimelineEvent::Watch { .. }));
+    }
     let (Some(setup), Some(timeline), Some((violation, at))) = (&report.setup, &report.timeline, &report.violation)
     else {
         eprintln!("quorate-sim: warning: seed {} has passed when it ran again, so it is not deterministic", run.seed);

@@ -1,4 +1,4 @@
-//! Decides which violations fail a search: each contradiction, and a suspicion that [recurs](limits::recurs).
+//! Decides which violations fail a search: each contradiction, each missed expectation, and a suspicion that [recurs](limits::recurs).
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ impl Judge {
 
     /// Returns whether `finding` fails the search. If it does because it recurs, records in it how often.
     pub(super) fn upholds(&mut self, finding: &mut Finding) -> bool {
-        if finding.is_contradiction() || self.is_strict {
+        if finding.is_contradiction() || finding.is_missed_expectation() || self.is_strict {
             return true;
         }
         let runs = self.suspicions.entry(finding.source()).or_default();

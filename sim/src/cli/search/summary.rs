@@ -1,7 +1,7 @@
 //! The result of a search, as text for the job's log and as Markdown for its page.
 
 use super::directory::{Directory, HEADING};
-use crate::cli::results::{Finding, Results, Tally};
+use crate::cli::results::{Finding, Results, Tally, distribution};
 use crate::cli::shard::Shard;
 
 /// The most suspicions or further failures that a summary lists. The JSON file has all of them.
@@ -51,6 +51,10 @@ impl Summary<'_> {
             (Some((seed, failure)), _) if failure.is_contradiction() => {
                 format!("seed {seed} has a contradiction, which is wrong at any speed")
             }
+            (Some((seed, failure)), _) if failure.is_missed_expectation() => {
+                let (missed, all) = (self.results.failures().len(), count(self.results.seeds.len() as u64, "seed"));
+                format!("{missed} of {all} missed an expectation; the first is seed {seed}")
+            }
             (Some((_, Finding { recurrence: Some(often), .. })), _) => {
                 format!("a suspicion has recurred in {often}, which is far more often than on correct code")
             }
@@ -58,7 +62,10 @@ impl Summary<'_> {
             (None, Some(problem)) => problem.message.lines().next().unwrap_or_default().into(),
             (None, None) => {
                 let seeds = count(self.results.seeds.len() as u64, "seed");
-                format!("{seeds} had no contradiction, and no suspicion that recurs")
+                let kinds = self.results.coverage.kinds.values();
+                let has_bounds = kinds.flat_map(|it| it.figures.values()).any(distribution::Distribution::is_bounded);
+                let met = if has_bounds { "met all expectations, and " } else { "" };
+                format!("{seeds} {met}had no contradiction, and no suspicion that recurs")
             }
         }
     }
@@ -76,20 +83,37 @@ impl Summary<'_> {
         let shard = (*shard != Shard::WHOLE).then(|| format!("{shard}; `search --merge` checks all shards together"));
         // A failed seed has the headline, but must not hide that the search was also incomplete.
         let problem = results.failure.iter().filter(|_| !failures.is_empty()).flat_map(|it| it.message.lines());
+        // The tables of figures count the missed expectations.
+        let further = Vec::from_iter(failures.iter().skip(1).copied().filter(|it| !it.is_missed_expectation()));
         let sections = [
             ("commit", vec![results.commit.clone()]),
             ("shard", Vec::from_iter(shard)),
             ("ran", self.work()),
+            ("skipped faults", self.skipped_faults()),
             ("situations that never occurred", at_most(coverage.unreached(|tally| &tally.situations))),
             ("coverage marks that were never reached", on_one_line(at_most(coverage.unreached(|tally| &tally.marks)))),
             ("seeds whose history the checker gave up on", on_one_line(undecided.collect())),
             ("repeat", results.repeat.clone()),
             ("remaining seeds", results.remaining.clone()),
             ("suspicions", list(&Vec::from_iter(results.suspicions()))),
-            ("further failures", list(failures.get(1..).unwrap_or_default())),
+            ("further failures", list(&further)),
             ("further problem", problem.map(shorten).collect()),
         ];
-        sections.map(|(label, lines)| (label.into(), lines)).into()
+        let figures =
+            coverage.kinds.iter().map(|(file, it)| (format!("figures of {file}"), distribution::table(&it.figures)));
+        sections.into_iter().map(|(label, lines)| (label.into(), lines)).chain(figures).collect()
+    }
+
+    /// Returns a line for each fault of a schedule file that some seed has skipped.
+    fn skipped_faults(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (file, Tally { runs, missed_faults, .. }) in &self.results.coverage.kinds {
+            let line = |(fault, skipped)| format!("{file}: in {skipped} of {}: {fault}", count(*runs, "seed"));
+            lines.extend(missed_faults.iter().map(line));
+        }
+        let rest = lines.split_off(FINDINGS_MAX.min(lines.len())).len();
+        lines.extend((rest > 0).then(|| format!("and {rest} more")));
+        lines
     }
 
     /// Returns a line for each kind or file that has simulated clusters, and one for all tests.

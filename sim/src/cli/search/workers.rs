@@ -79,7 +79,8 @@ impl<'a> Search<'a> {
         error.map_or(Ok(()), Err)
     }
 
-    /// Performs the runs of one seed until one fails, and returns whether all passed.
+    /// Performs the runs of one seed until one fails, and returns whether all passed. A missed expectation ends neither
+    /// the seed nor the search, because the figures need all seeds.
     fn run_seed(&self, position: u64) -> anyhow::Result<bool> {
         let seed = self.plan.seed_at(position);
         let mut runs = Vec::from_iter(self.plan.runs(seed).map(|run| (run, Role::Requested)));
@@ -93,13 +94,13 @@ impl<'a> Search<'a> {
         let (mut result, mut coverage) = (SeedResult { seed, ..SeedResult::default() }, Coverage::default());
         for (run, role) in runs {
             self.perform(run, role, &mut result, &mut coverage)?;
-            if let Some(failure) = &result.failure {
+            if let Some(failure) = result.failure.as_ref().filter(|it| !it.is_missed_expectation()) {
                 self.progress.failed(seed, &failure.message);
                 break;
             }
         }
         self.progress.done();
-        let (mut state, passed) = (self.state(), result.failure.is_none());
+        let (mut state, passed) = (self.state(), result.failure.as_ref().is_none_or(Finding::is_missed_expectation));
         state.running.remove(&seed);
         state.results.seeds.push(result);
         state.results.coverage.merge(coverage);
@@ -152,7 +153,10 @@ impl<'a> Search<'a> {
             result.suspicions.push(finding);
             if role == Role::Side { judge::repeat(run) } else { None }
         };
-        if let Some((run, violation, finding)) = upheld {
+        // The seed may have missed an expectation in an earlier run, which only a worse failure replaces.
+        if let Some((run, violation, finding)) = upheld
+            && (result.failure.is_none() || !finding.is_missed_expectation())
+        {
             self.state().failures.insert(result.seed, (run, violation));
             result.failure = Some(finding);
         }

@@ -32,7 +32,7 @@ pub(super) struct Scenario {
     /// The `set` lines, except for the variation.
     settings: Vec<String>,
     variation: u64,
-    /// The faults and the script.
+    /// The links, the expectations, the faults and the script.
     events: Vec<String>,
 }
 
@@ -42,7 +42,7 @@ impl Scenario {
         let mut settings = setup.setting_lines();
         settings.retain(|line| name(line) != "variation");
         settings.extend([format!("set duration={}", Span(setup.duration)), "set thresholds=listed".into()]);
-        Self { settings, variation: setup.variation, events: setup.timed_lines() }
+        Self { settings, variation: setup.variation, events: [setup.what_if_lines(), setup.timed_lines()].concat() }
     }
 
     pub(super) fn text(&self) -> String {
@@ -77,6 +77,20 @@ impl Search<'_> {
         let plain = Scenario { variation: 0, ..self.scenario() };
         if let Some(failure) = self.own_failure(&plain).filter(|(scenario, ..)| scenario.variation == 0) {
             self.adopt(failure);
+        }
+    }
+
+    /// Writes the best run as a scenario with the settings that differ from the defaults, or from the seed's own values.
+    pub(super) fn make_plain_scenario(&mut self) {
+        let Some(failure) = self.own_failure(&Scenario::of(&self.best.setup)) else { return };
+        self.adopt(failure);
+        // Later settings depend on earlier ones, so they go first.
+        for line in self.scenario().settings.iter().rev().filter(|line| name(line) != "members") {
+            let mut candidate = self.scenario();
+            candidate.settings.retain(|other| other != line);
+            if self.read(&candidate, 0).as_ref() == Some(&self.best.setup) {
+                self.best.scenario = Some(candidate);
+            }
         }
     }
 

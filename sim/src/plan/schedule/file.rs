@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::distance::Distance;
+use super::expectation::Expectation;
 use super::fields::Fields;
 use super::{AimedFault, Fault, ScheduledFault};
 use crate::devices::name::Name;
@@ -49,11 +51,26 @@ pub(crate) fn current_name(word: &str) -> &str {
     FORMER_NAMES.iter().find(|(former, _)| *former == word).map_or(word, |(_, current)| current)
 }
 
+/// Describes a `word` that is none of the `known` names of its `kind`. It suggests the names that are longer or shorter forms
+/// of the word, such as `election` for `election-timeout`, or else lists them all.
+pub(crate) fn unknown(kind: &str, word: &str, known: &[impl AsRef<str>]) -> String {
+    let known = Vec::from_iter(known.iter().map(AsRef::as_ref));
+    let is_similar = |name: &&str| word.len() >= 3 && (name.contains(word) || word.contains(*name));
+    match &Vec::from_iter(known.iter().copied().filter(is_similar))[..] {
+        [] => format!("unknown {kind} {word:?}: expected one of {}", known.join(", ")),
+        similar => format!("unknown {kind} {word:?}: did you mean {}?", similar.join(" or ")),
+    }
+}
+
 /// The lines of a schedule file, each with its number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ScheduleFile {
     /// The name and the value of each setting.
     pub(crate) settings: Vec<(usize, String, String)>,
+    /// The `link` lines.
+    pub(crate) distances: Vec<(usize, Distance)>,
+    /// The `expect` lines.
+    pub(crate) expectations: Vec<(usize, Expectation)>,
     /// The faults, in the order of their times.
     pub(crate) faults: Vec<(usize, AimedFault)>,
     /// The clients' script, in the order of its times.
@@ -95,6 +112,17 @@ impl ScheduleFile {
                 if !RETIRED.contains(&name.trim()) {
                     self.settings.push((number, current_name(name.trim()).into(), value.trim().into()));
                 }
+            }
+            (Some("link"), _) => self.distances.push((number, line["link".len()..].parse()?)),
+            (Some("expect"), _) => {
+                let expectation: Expectation = line["expect".len()..].parse()?;
+                if let Some((earlier, _)) = self.expectations.iter().find(|(_, it)| it.figure == expectation.figure) {
+                    return Err(ParseError(format!("line {earlier} bounds {} too; keep one line", expectation.figure)));
+                }
+                self.expectations.push((number, expectation));
+            }
+            (Some(time), Some(word @ ("set" | "link" | "expect"))) => {
+                return Err(ParseError(format!("a `{word}` line applies to the whole run; remove `{time}`")));
             }
             (_, Some(fault)) if RETIRED.contains(&fault) => {}
             _ if script::is_client_action(line) => {
@@ -157,12 +185,13 @@ impl FromStr for AimedFault {
     fn from_str(line: &str) -> Result<Self, ParseError> {
         let mut words = line.split_whitespace();
         let at = parse_span(words.next().unwrap_or_default()).map_err(|error| {
-            ParseError(format!("{error}; write `set name=value`, or a time and a fault, as in `2s kill member=leader`"))
+            ParseError(format!(
+                "{error}; begin a line with `set`, `link` or `expect`, or with a time, as in `2s kill member=leader`"
+            ))
         })?;
         let name = current_name(words.next().unwrap_or_default());
         let Some(row) = FAULTS.iter().find(|row| row.name == name) else {
-            let names = Vec::from_iter(FAULTS.iter().map(|row| row.name)).join(", ");
-            return Err(ParseError(format!("unknown fault {name:?}: expected one of {names}")));
+            return Err(ParseError(unknown("fault", name, &Vec::from_iter(FAULTS.iter().map(|row| row.name)))));
         };
         let mut fields = Fields::parse(name, &row.fields(), words.clone())?;
         let mut patterns = vec![Fault::from_fields(row, &fields)?];
@@ -218,6 +247,8 @@ mod tests {
                 assert_eq!(line.parse(), Ok(fault), "{line}");
             }
         }
+        // In a seed's own run, the administrators decide about the membership as they go.
+        kinds.extend(["add-member", "promote-member", "remove-member"].map(String::from));
         assert_eq!(kinds.len(), FAULTS.len(), "the swarm draws every kind of fault: {kinds:?}");
     }
 

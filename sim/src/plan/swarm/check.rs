@@ -2,7 +2,7 @@
 
 use quorate_member::rpc::Rpc;
 
-use super::Setup;
+use super::{MACHINES_MAX, Setup};
 use crate::devices::clock::DRIFT_PPM_MAX;
 use crate::devices::name::Name;
 use crate::devices::time::{Nanos, SECOND};
@@ -113,6 +113,9 @@ impl Setup {
                 Some("a run without syncs does not support this fault")
             }
             Fault::Force { .. } => self.archive.is_some().then_some("the fault cannot be combined with an archive"),
+            _ if fault.changes_membership() && self.churn.is_none() => {
+                Some("a change of the membership cannot be combined with late-start, straggler or outage")
+            }
             Fault::Bloat { .. } => self.small_disks.is_none().then_some("the fault needs disks=small"),
             Fault::Outage { place, .. } if place >= self.members => {
                 Some("the place must be less than the number of members")
@@ -151,10 +154,17 @@ impl Setup {
         self.check_member(member)
     }
 
-    fn check_member(&self, member: usize) -> Result<(), String> {
+    pub(super) fn check_member(&self, member: usize) -> Result<(), String> {
         match self.machines() {
             machines if member < machines => Ok(()),
-            machines => Err(format!("there is no {}: the last member is {}", Name(member), Name(machines - 1))),
+            _ if member >= MACHINES_MAX => {
+                Err(format!("there is no {}: a run has no machine beyond {}", Name(member), Name(MACHINES_MAX - 1)))
+            }
+            machines => Err(format!(
+                "there is no {}: the last member is {}; raise `set members`, or add it with `add-member`",
+                Name(member),
+                Name(machines - 1)
+            )),
         }
     }
 

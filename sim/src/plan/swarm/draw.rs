@@ -154,11 +154,14 @@ pub(super) fn late_start(seed: u64, members: usize, churn: Option<&Churn>, class
     is_late.then(|| rng.below(30 * SECOND))
 }
 
+/// The default mix of operations.
+pub(super) const USUAL_MIX: Mix = Mix { puts: 35, ranges: 25, deletes: 12, txns: 25, compactions: 3, leases: 18 };
+
 /// Draws the mix of operations. Half of the seeds use the default mix. The others omit some operations and favor
 /// others. Every mix has puts, because otherwise there would be nothing to read.
 pub(super) fn mix(seed: u64) -> Mix {
     let rng = &mut stream(seed, Stream::Workload, 1_000);
-    let usual = Mix { puts: 35, ranges: 25, deletes: 12, txns: 25, compactions: 3, leases: 18 };
+    let usual = USUAL_MIX;
     if rng.chance(1, 2) {
         return usual;
     }

@@ -1,4 +1,5 @@
-//! Builds a setup from a schedule file. Every line of the file takes effect, and the seed draws the rest.
+//! Builds a setup from a schedule file. Every line of the file takes effect, and the seed draws the rest, unless the
+//! file is a [what-if scenario](super::what_if).
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,14 +8,17 @@ use quorate_core::knob::Knob;
 
 use super::parts::Part;
 use super::settings::{Kind, SETTINGS, Setting, THRESHOLD};
-use super::{Choices, DURATION_MAX, Setup};
+use super::what_if::WhatIf;
+use super::{Choices, Churn, Classes, DURATION_MAX, Setup};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND, format_span, parse_micros, parse_span};
 use crate::plan::schedule::aim::Role;
-use crate::plan::schedule::file::ScheduleFile;
+use crate::plan::schedule::file::{ScheduleFile, unknown};
 use crate::plan::schedule::{Fault, ScheduledFault};
 use crate::plan::scheduler::Scheduler;
 use crate::plan::script::ActionKind;
 use crate::plan::thresholds;
+
+mod what_if;
 
 /// The shortest run of a scenario that sets no duration.
 const DURATION_MIN: Nanos = 6 * SECOND;
@@ -44,7 +48,11 @@ impl Setup {
         let choices = reader.choices(choices)?;
         let scheduler = reader.scheduler(chosen, choices)?;
         let build = |members| reader.build(seed, Choices { members, ..choices });
-        let setup = match build(choices.members) {
+        let setup = match build(choices.members.or(reader.is_realistic().then_some(3))) {
+            // A real cluster has three members, unless the file names more.
+            Err(error) if choices.members.is_none() && reader.is_realistic() => {
+                [5, 7].into_iter().find_map(|members| build(Some(members)).ok()).ok_or(error)
+            }
             // The seed's cluster may be too small for the faults, or too large for the machines.
             Err(_) if choices.members.is_none() && !choices.is_migration => [3, 5, 7, 1]
                 .into_iter()
@@ -63,24 +71,26 @@ struct Reader<'a> {
     settings: BTreeMap<&'a str, (usize, &'a str)>,
     /// Whether the simulator has printed the file. If not, it is a scenario.
     is_complete: bool,
+    what_if: Option<WhatIf>,
 }
 
 impl<'a> Reader<'a> {
     fn new(file: &'a ScheduleFile) -> Result<Self, String> {
-        let mut reader = Self { file, settings: BTreeMap::new(), is_complete: false };
+        let mut reader = Self { file, settings: BTreeMap::new(), is_complete: false, what_if: None };
         for (line, name, value) in &file.settings {
             let known = match name.starts_with(THRESHOLD) {
                 true => Vec::from_iter(Knob::ALL.iter().map(|knob| format!("{THRESHOLD}{knob:?}"))),
                 false => Vec::from_iter(SETTINGS.iter().map(|setting| setting.name.to_owned())),
             };
             if !known.contains(name) {
-                return Err(format!("line {line}: unknown setting {name:?}: expected one of {}", known.join(", ")));
+                return Err(format!("line {line}: {}", unknown("setting", name, &known)));
             }
             if reader.settings.insert(name, (*line, value)).is_some() {
                 return Err(reader.error(name, "it is set twice"));
             }
         }
         reader.is_complete = reader.has_word("schedule")?;
+        reader.what_if = reader.read_what_if()?;
         Ok(reader)
     }
 
@@ -121,6 +131,9 @@ impl<'a> Reader<'a> {
         }
         choices.members = members.or(choices.members);
         choices.faults = self.get("fault-classes", str::parse)?.or(choices.faults);
+        if self.is_realistic() && !choices.is_migration {
+            choices.faults.get_or_insert(Classes::default());
+        }
         choices.duration = choices.duration.or(self.duration("default-duration", DURATION_MIN..=DURATION_MAX)?);
         choices.is_migration |= self.has_word("mode")?;
         choices.has_small_disks |= self.has_word("disks")?;
@@ -128,6 +141,12 @@ impl<'a> Reader<'a> {
         choices.skips_fsync |= self.has_word("fsync")?;
         if choices.skips_fsync && (choices.has_small_disks || choices.is_migration) {
             return Err("a run without syncs can neither have small disks nor be a migration".into());
+        }
+        if self.what_if.is_some() && (choices.skips_fsync || choices.is_migration) {
+            return Err(
+                "a migration or a run without syncs cannot be a what-if scenario; remove `set mode` or `set fsync`"
+                    .into(),
+            );
         }
         if choices.is_migration && choices != Choices::migration() {
             return Err(
@@ -139,7 +158,9 @@ impl<'a> Reader<'a> {
 
     fn scheduler(&self, chosen: Option<Scheduler>, choices: Choices) -> Result<Scheduler, String> {
         // A printed schedule without a scheduler comes from a command that has only the queue.
-        let default = if self.is_complete || choices.is_migration { Scheduler::Queue } else { Scheduler::default() };
+        // madsim would add its own delays to the round trips of a what-if scenario.
+        let needs_queue = self.is_complete || choices.is_migration || self.what_if.is_some();
+        let default = if needs_queue { Scheduler::Queue } else { Scheduler::default() };
         let scheduler = self.get("scheduler", |value| chosen.map_or_else(|| value.parse(), Ok))?.or(chosen);
         match scheduler.unwrap_or(default) {
             scheduler if choices.is_migration && scheduler != Scheduler::Queue => {
@@ -151,7 +172,7 @@ impl<'a> Reader<'a> {
 
     fn build(&self, seed: u64, choices: Choices) -> Result<Setup, String> {
         let mut setup = self.draw(seed, choices)?;
-        if !self.is_complete {
+        if !self.is_complete && !self.is_realistic() {
             setup.draw_additions();
         }
         let switches = self.switches()?;
@@ -161,10 +182,14 @@ impl<'a> Reader<'a> {
             .chain(switches.iter().map(|(part, (is_on, _))| (*part, *is_on)))
             .partition(|(part, _)| part.is_service());
         others.into_iter().for_each(|(part, is_on)| setup.switch(part, is_on));
+        self.fit_membership(&mut setup);
         self.set_values(&mut setup)?;
+        self.fit_round_trips(&mut setup)?;
         self.fit_speeds(&mut setup)?;
         self.set_events(&mut setup)?;
-        setup.draw_services();
+        if !self.is_realistic() {
+            setup.draw_services();
+        }
         services.into_iter().for_each(|(part, is_on)| setup.switch(part, is_on));
         setup.fit_services();
         for (part, (is_on, name)) in switches {
@@ -179,7 +204,9 @@ impl<'a> Reader<'a> {
         self.check_events(&setup)?;
         if !self.is_complete && !self.is_set("machines") && setup.has(Part::Admins) {
             // A scenario must be valid for every seed, so it cannot rely on the spare machines of this one.
-            self.check_events(&setup.changed(|it| it.churn = None))?;
+            let machines = self.needed_machines(setup.members);
+            let churn = setup.churn.filter(|_| self.changes_membership()).map(|churn| Churn { machines, ..churn });
+            self.check_events(&setup.changed(|it| it.churn = churn))?;
         }
         Ok(setup)
     }
@@ -194,17 +221,23 @@ impl<'a> Reader<'a> {
             setup = setup.shortened();
             setup.duration = choices.duration.unwrap_or_else(|| self.fitting_duration());
         }
+        setup.what_if.clone_from(&self.what_if);
+        if self.is_realistic() {
+            setup.make_realistic();
+        }
         setup.duration = self.duration("duration", SECOND..=DURATION_MAX)?.unwrap_or(setup.duration);
         Ok(setup)
     }
 
     /// Returns a duration that leaves time for every line of the file.
     fn fitting_duration(&self) -> Nanos {
-        let ends = self.faults().map(|it| it.at.saturating_add(it.fault.span().min(FAULT_SPAN_MAX)));
+        let span = |fault: Fault| if self.what_if.is_some() { what_if::effective_span(fault) } else { fault.span() };
+        let aftermath = if self.what_if.is_some() { what_if::AFTERMATH } else { AFTERMATH };
+        let ends = self.faults().map(|it| it.at.saturating_add(span(it.fault).min(FAULT_SPAN_MAX)));
         let actions = self.file.client_actions.iter().map(|(_, action)| action.at);
         let starts = ["clients-from", "late-start"].map(|name| parse_span(self.settings.get(name)?.1));
         let last = ends.chain(actions).chain(starts.into_iter().flatten()).max().unwrap_or(0);
-        (last.saturating_add(AFTERMATH) / MICRO * MICRO).clamp(DURATION_MIN, DURATION_MAX)
+        (last.saturating_add(aftermath) / MICRO * MICRO).clamp(DURATION_MIN, DURATION_MAX)
     }
 
     /// Returns the faults of the file, with some member for each role.
@@ -227,6 +260,8 @@ impl<'a> Reader<'a> {
                 switches.insert(part, (is_on, setting.name));
             }
         }
+        // The file's own changes need the spare machines, even without administrators.
+        switches.retain(|part, (is_on, _)| *is_on || *part != Part::Admins || !self.changes_membership());
         Ok(switches)
     }
 
@@ -243,6 +278,7 @@ impl<'a> Reader<'a> {
                 Fault::Force { .. } => &[(Part::Admins, true), (Part::Archive, false)],
                 // One lost disk could lose all data before the late member joins.
                 Fault::Wipe { .. } | Fault::LogBitRot { .. } | Fault::LoseState { .. } => &[(Part::LateStart, false)],
+                fault if fault.changes_membership() => &[(Part::Admins, true)],
                 _ => &[],
             }
         };
@@ -326,7 +362,7 @@ impl<'a> Reader<'a> {
     }
 
     fn set_thresholds(&self, setup: &mut Setup) -> Result<(), String> {
-        let are_listed = self.has_word("thresholds")? || self.is_complete;
+        let are_listed = self.has_word("thresholds")? || self.is_complete || self.is_realistic();
         let drawn = if are_listed { Vec::new() } else { thresholds::draw(setup) };
         setup.thresholds.clear();
         for &knob in Knob::ALL.iter() {
@@ -353,7 +389,7 @@ impl<'a> Reader<'a> {
         for (number, action) in &self.file.client_actions {
             setup.check_action(action).map_err(|error| format!("line {number}: {error}"))?;
         }
-        Ok(())
+        self.check_what_if(setup)
     }
 }
 

@@ -5,7 +5,6 @@ use quorate_core::rng::Rng;
 use super::{Setup, named_stream, pick};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::draw::below;
-use crate::plan::schedule::aim::AimedFault;
 use crate::plan::schedule::{Fault, Mishap, Users};
 
 /// Consecutive seeds form blocks of this size, and one seed of each block has restores.
@@ -40,9 +39,7 @@ pub(super) fn is_drawn(seed: u64) -> bool {
 impl Setup {
     /// Whether the run may save or restore a backup.
     pub(crate) fn has_restores(&self) -> bool {
-        let faults = self.schedule.iter().copied().chain(self.aimed_faults.iter().flat_map(AimedFault::example));
-        self.awaits_restore
-            || faults.into_iter().any(|it| matches!(it.fault, Fault::Backup { .. } | Fault::Restore { .. }))
+        self.awaits_restore || self.all_faults().any(|it| matches!(it, Fault::Backup { .. } | Fault::Restore { .. }))
     }
 
     /// Adds backups and restores to the schedule. In a quarter of the runs, the cluster also awaits its first restore.
@@ -103,6 +100,7 @@ impl Setup {
             schedule: Vec::new(),
             aimed_faults: Vec::new(),
             future: None,
+            what_if: None,
             script: None,
             clients_from: 0,
             ..self.clone()

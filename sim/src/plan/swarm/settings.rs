@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use super::parts::Part;
 use super::{DURATION_MAX, MACHINES_MAX, Setup};
 use crate::devices::time::{MICRO, MILLI, SECOND, format_span, parse_span};
+use crate::plan::schedule::distance::ROUND_TRIPS;
 
 /// The prefix of the name of each threshold.
 pub(super) const THRESHOLD: &str = "threshold.";
@@ -120,6 +121,13 @@ pub(in crate::plan) const SETTINGS: &[Setting] = &[
     special("fsync", "off", "The members acknowledge writes without syncing them, as with `--unsafe-no-fsync`."),
     special("mode", "migration", "The run begins with etcd members, and migrates them."),
 
+    // What-if scenarios
+    special("defaults", "realistic or random", "Whether omitted settings are [those of a real cluster](#what-if-scenarios), or the seed's."),
+    span("round-trip", ROUND_TRIPS, place!(what_if?.round_trip), "The round trip between members that no `link` line connects."),
+    special("clients-near", "m1 to m8", "The measuring clients are in the same place as this member."),
+    span("write-interval", 10 * MILLI..=SECOND, place!(what_if?.write_interval), "The time between two puts of the measuring writer."),
+    span("lease-ttl", 2 * SECOND..=60 * SECOND, place!(what_if?.lease_ttl), "The TTL of the measuring clients' leases."),
+
     // The workload
     number("clients", 0..=100, place!(clients), "The number of clients that read, write and use leases."),
     span("client-pause", PAUSE, place!(think), "The mean pause of such a client between two requests."),
@@ -165,8 +173,8 @@ pub(in crate::plan) const SETTINGS: &[Setting] = &[
     span("start-spread", MILLI..=SECOND, place!(knobs.start_spread), "All members start within this time."),
 
     // The members' limits
-    span("heartbeat", 10 * MILLI..=400 * MILLI, place!(knobs.heartbeat), "The heartbeat interval.").fixed_in_migration(),
-    span("election", 100 * MILLI..=2 * SECOND, place!(knobs.election), "The election timeout.").fixed_in_migration(),
+    span("heartbeat", 10 * MILLI..=SECOND, place!(knobs.heartbeat), "The heartbeat interval.").fixed_in_migration(),
+    span("election", 100 * MILLI..=5 * SECOND, place!(knobs.election), "The election timeout.").fixed_in_migration(),
     number("catchup-entries", 1..=u64::MAX, place!(knobs.catchup_entries), "Log entries kept for a lagging follower, which otherwise gets a snapshot."),
     number("flush-batches", 1..=u64::MAX, place!(knobs.flush_batches), "The mean number of batches between two flushes of the applied state."),
     number("append-bytes", 1..=BYTES_MAX, place!(knobs.append_bytes_max), "Bytes of entries in one message."),

@@ -2,6 +2,7 @@
 
 use super::settings::{Kind, SETTINGS, THRESHOLD};
 use super::{Choices, Setup};
+use crate::devices::name::Name;
 use crate::devices::time::format_span;
 use crate::plan::schedule::file::Span;
 use crate::plan::scheduler::Scheduler;
@@ -19,6 +20,7 @@ impl Setup {
         let duration = if is_generated { "default-duration" } else { "duration" };
         lines.push(format!("set {duration}={}", Span(self.duration)));
         lines.extend(self.setting_lines());
+        lines.extend(self.what_if_lines());
         lines.extend(self.timed_lines());
         lines.join("\n") + "\n"
     }
@@ -28,8 +30,9 @@ impl Setup {
         let (has_small_disks, skips_fsync) = (self.small_disks.is_some(), self.skips_fsync());
         let choices = Choices { members: Some(self.members), has_small_disks, skips_fsync, ..Choices::default() };
         let own = Self::draw_steady(self.seed, choices);
-        let has_own_classes = (own.classes, &own.degraded_links) == (self.classes, &self.degraded_links);
-        let mut copy = self.clone();
+        let has_own_classes =
+            !self.is_realistic() && (own.classes, &own.degraded_links) == (self.classes, &self.degraded_links);
+        let (mut copy, what_if) = (self.clone(), self.what_if.as_ref());
         let values =
             SETTINGS.iter().filter(|it| !(it.is_fixed_in_migration && self.is_migration())).filter_map(|setting| {
                 let value = match (&setting.kind, setting.part) {
@@ -44,6 +47,8 @@ impl Setup {
                         "fsync" => skips_fsync.then(|| (*word).into()),
                         "clients-follow" => self.script.is_some().then(|| (*word).into()),
                         "fault-classes" => (!self.is_migration() && !has_own_classes).then(|| self.classes.to_string()),
+                        "defaults" => what_if.map(|it| if it.is_realistic { "realistic" } else { "random" }.into()),
+                        "clients-near" => what_if.map(|it| Name(it.clients_near).to_string()),
                         "reseed" => self.future.map(|(at, sample)| format!("{sample}@{}", format_span(at))),
                         _ => None,
                     },
@@ -51,6 +56,13 @@ impl Setup {
                 value.map(|value| format!("set {}={value}", setting.name))
             });
         values.chain(self.thresholds.iter().map(|(knob, value)| format!("set {THRESHOLD}{knob:?}={value}"))).collect()
+    }
+
+    /// Returns the `link` lines and the `expect` lines.
+    pub(crate) fn what_if_lines(&self) -> Vec<String> {
+        let Some(what_if) = &self.what_if else { return Vec::new() };
+        let distances = what_if.distances.iter().map(ToString::to_string);
+        distances.chain(what_if.expectations.iter().map(ToString::to_string)).collect()
     }
 
     /// Returns the lines of the faults and the script, in the order of their times.

@@ -1,6 +1,9 @@
 use super::*;
 use crate::plan::swarm::Classes;
 
+const REGIONS: &str = "set members=5\nset round-trip=2ms\nlink from=m4,m5 round-trip=80ms\n2s add-member member=m6\n\
+                       3s partition member=leader span=4s\n5s remove-member member=follower\nexpect write-pause<2s";
+
 fn read(seed: u64, text: &str) -> Result<Setup, String> {
     Setup::from_text(None, seed, Choices::default(), text).map(|(setup, _)| setup)
 }
@@ -28,6 +31,9 @@ fn a_printed_scenario_restores_its_setup() {
     let texts = [
         "set admins=1\nset auth=on\nset contenders=2\n2s kill member=learner,leader\n3s pause member=same",
         "set admins=0\nset quota-bytes=5000\nset election=100ms\nset v2-clients=on\n1s bucket\n2s wipe member=m3",
+        REGIONS,
+        "set defaults=random\nset admins=0\n1s remove-member member=leader\nexpect lost-leases=0",
+        "set round-trip=30ms\nset clients-near=m2\nset lease-ttl=5s\nset auth=on\nset contenders=2",
     ];
     for (seed, text) in (0..200).zip(texts.into_iter().cycle()) {
         let setup = read(seed, text).unwrap();
@@ -109,6 +115,30 @@ fn the_seed_draws_the_rest_of_a_scenario_but_adds_no_faults() {
 }
 
 #[test]
+fn the_seed_chooses_no_setting_of_a_what_if_scenario() {
+    let first = read(0, REGIONS).unwrap();
+    assert_eq!((first.knobs.heartbeat, first.knobs.election), (100 * MILLI, SECOND));
+    assert_eq!((first.members, first.machines(), first.admins()), (5, 6, 0));
+    let lines = first.setting_lines();
+    assert!(lines.iter().all(|line| !line.ends_with("=on") && !line.contains(THRESHOLD)), "{lines:?}");
+    for setup in (1..200).map(|seed| read(seed, REGIONS).unwrap()) {
+        assert_eq!(setup.setting_lines(), lines, "seed {}", setup.seed);
+        assert_eq!((setup.churn, setup.network, setup.classes), (first.churn, first.network, Classes::default()));
+        assert!(setup.degraded_links.is_empty() && setup.clocks.iter().all(|(_, drift)| *drift == 0));
+    }
+}
+
+#[test]
+fn a_link_applies_in_both_directions_and_a_later_line_overrides_it() {
+    let text = "set round-trip=2ms\nlink from=m4,m5 round-trip=80ms\nlink from=m5 to=m1,m2 round-trip=140ms";
+    let setup = read(0, text).unwrap();
+    let what_if = setup.what_if.as_ref().unwrap();
+    let from = |one| [0, 1, 2, 3, 4].map(|other| what_if.round_trip_between(one, other) / MILLI);
+    assert_eq!([from(0), from(2), from(4)], [[0, 2, 2, 80, 140], [2, 2, 0, 80, 80], [140, 140, 80, 2, 0]]);
+    assert_eq!((setup.members, setup.network.delay_min, setup.distant_links().len()), (5, MILLI, 12));
+}
+
+#[test]
 fn a_file_may_have_a_byte_order_mark_and_any_line_ending() {
     let setup =
         read(1, "\u{feff}set members=7\r\nset\telection = 1.5s\rset fate=9\n1.5s kill member=6 down=20ms").unwrap();
@@ -127,7 +157,7 @@ fn a_chosen_duration_overrides_only_that_of_the_seed() {
 #[test]
 fn an_invalid_line_is_refused_with_its_number_and_the_valid_words_by_every_seed() {
     let cases = [
-        ("\nset election=5", "line 2: set election=5: expected 100ms to 2s"),
+        ("\nset election=5", "line 2: set election=5: expected 100ms to 5s"),
         ("set members=9", "line 1: set members=9: expected 1 to 7"),
         ("set auth=yes", "line 1: set auth=yes: expected on or off"),
         ("set quota-bytes=0", "line 1: set quota-bytes=0: expected 1000 to 67108864, or off"),
@@ -136,6 +166,34 @@ fn an_invalid_line_is_refused_with_its_number_and_the_valid_words_by_every_seed(
         ("set threshold.TreeLeafKeys=0", "line 1: set threshold.TreeLeafKeys=0: expected 4 to 6"),
         ("set keys=5\nset keys=6", "line 2: set keys=6: it is set twice"),
         ("set luck=6", "line 1: unknown setting \"luck\": expected one of members, duration, "),
+        ("set election-timeout=1s", "line 1: unknown setting \"election-timeout\": did you mean election?"),
+        ("1s remove member=m1", "line 1: unknown fault \"remove\": did you mean remove-member?"),
+        ("expect pause<2s", "line 1: unknown figure \"pause\": did you mean write-pause?"),
+        (
+            "expect write-pause<2",
+            "line 1: expect write-pause<2: the bound must be a duration in whole milliseconds, as in",
+        ),
+        ("expect lost-leases>0", "line 1: expect lost-leases>0: give an upper bound with < or <=, as in `expect lost-"),
+        ("expect lost-leases<0", "line 1: expect lost-leases<0: no run can stay below 0"),
+        ("expect leader-changes=1", "line 1: expect leader-changes=1: only 0 can follow ="),
+        ("expect failed-calls=0\nexpect failed-calls<9", "line 2: line 1 bounds failed-calls too"),
+        ("2s link from=m1 round-trip=9ms", "line 1: a `link` line applies to the whole run; remove `2s`"),
+        ("link from=leader round-trip=9ms", "line 1: from=leader: list the members by name"),
+        ("link from=m1 delay=9ms", "line 1: delay=9ms: a link has only from=, to= and round-trip=, as in `link "),
+        ("link from=m1", "line 1: a link needs from= and round-trip="),
+        ("link from=m1 round-trip=80", "line 1: round-trip=80: expected 100us to 1s"),
+        ("link from=m1 round-trip=600ms", "line 1: link from=m1 round-trip=600ms: the election timeout of 1s is less"),
+        ("set members=3\nlink from=m4 round-trip=9ms", "line 2: link from=m4 round-trip=9ms: there is no m4"),
+        ("set members=2\nlink from=m1,m2 round-trip=9ms", "line 2: link from=m1,m2 round-trip=9ms: no other member"),
+        ("set members=3\nset clients-near=m4", "line 2: set clients-near=m4: there is no m4"),
+        ("set lease-ttl=2.5s", "line 1: set lease-ttl=2.5s: expected whole seconds"),
+        ("set fsync=off\nexpect lost-leases=0", "a migration or a run without syncs cannot be a what-if scenario"),
+        ("1s add-member member=m3", "line 1: 1s add-member member=m3: m3 is a member already; write member=m4"),
+        ("1s add-member member=any", "line 1: 1s add-member member=any: a new member has no role yet; write member=m4"),
+        ("1s add-member member=m9", "line 1: 1s add-member member=m9: there is no m9: a run has no machine beyond m8"),
+        ("1s promote-member member=m2", "line 1: 1s promote-member member=m2: m2 is not a learner; write `add-member"),
+        ("1s promote-member member=learner", "line 1: 1s promote-member member=learner: the cluster has no learner"),
+        ("set members=3\n1s remove-member member=m4", "line 2: 1s remove-member member=m4: there is no m4"),
         ("set members 5", "line 1: expected `set name=value`"),
         ("set election=1s\nset heartbeat=300ms", "line 1: set election=1s: expected at least 1.5s, 5 times heartbeat"),
         ("set members=1\nset late-start=1s", "line 2: set late-start=1s: it cannot be combined with admins, fewer"),
