@@ -69,10 +69,10 @@ need() {
       helm) from_conda "kubernetes-helm=${HELM_VERSION:-4.2.0}" ;;
       llvm-tools)
         # Only the tools of rustc's own LLVM version can read its coverage profiles. rustup may have installed them.
-        local bin
-        bin=$(rustc --print target-libdir)/../bin
-        PATH=$bin:$PATH
-        [ -x "$bin/llvm-cov" ] || from_conda "llvm-tools=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')"
+        local llvm
+        llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+        PATH=$(rustc --print target-libdir)/../bin:$PATH
+        [[ $(llvm-cov --version 2>/dev/null) == *"LLVM version $llvm."* ]] || from_conda "llvm-tools=$llvm"
         ;;
       arm64-compilers)
         from_debian aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu

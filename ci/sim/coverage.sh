@@ -2,9 +2,12 @@
 # Checks that the simulator runs every line of the simulated code, except in the functions that
 # ci/sim/coverage/uncovered.txt lists. It runs seeds of the kinds below until that is true, so a
 # change that makes other seeds reach a line changes only the script's duration.
-#   ci/sim/coverage.sh [--default] [A..B]
+#   ci/sim/coverage.sh [--default | --first] [A..B]
 #     --default  run only the default search, and check the share of the branches that it takes in each area against
-#                ci/sim/coverage/floors.txt. With fewer than 1,000 seeds, the shares are only reported.
+#                ci/sim/coverage/floors.txt. With fewer than 1,000 seeds, the shares are only reported. Each 10 seeds are a
+#                search of their own, so they get far more side runs than one long search has.
+#     --first    run one default search of the first 100 seeds and one of all seeds, each on one thread. List the branches
+#                that only the second one takes, and count them. This mode has no limit to check.
 #     A..B       the seeds to try, B excluded (default: 0..4000)
 #   JOBS: seeds that run at once (default: one per core)
 # The sources, with the count of each line and branch, are written to target/sim-coverage/lines.txt, or with --default to
@@ -30,9 +33,15 @@ sim=$build/release/quorate-sim
 # The number of seeds that one process runs.
 piece=10
 default_mode="--scheduler queue"
+# The number of seeds whose branches --first compares with those of all seeds.
+first_seeds=100
+compares_first=
 
 # `sample` is the number of seeds that run before the first check.
-if [ "${1:-}" = --default ]; then
+if [ "${1:-}" = --first ]; then
+  shift
+  out=$build/first compares_first=1
+elif [ "${1:-}" = --default ]; then
   shift
   simulated=(core/src node/member/src) modes=("$default_mode")
   out=$build/default sample=1000 report=areas.awk expected=ci/sim/coverage/floors.txt
@@ -74,6 +83,12 @@ run_seeds() {
     sh -c 'output=$("$0" search --jobs 1 --out "$RUNS/$$" "$@" 2>&1) || { echo "$output"; exit 255; }' "$sim"
 }
 
+# search NAME TO: runs one default search up to this seed, and leaves its profile in the directory NAME.
+search() {
+  # shellcheck disable=SC2086
+  LLVM_PROFILE_FILE=$out/runs/$1/%m.profraw "$sim" search --jobs 1 $default_mode --seeds "$from..$2" --out "$out/runs/$1" >&2
+}
+
 # Writes the coverage so far, by line and by function.
 measure() {
   local arguments=(-instr-profile "$out/profile" "$sim" "${simulated[@]/#/$root/}")
@@ -92,6 +107,7 @@ number='(0|[1-9][0-9]{0,17})'
 [[ $# -le 1 && $seeds =~ ^$number\.\.$number$ ]] || stop 2 "write the seeds as A..B"
 from=${BASH_REMATCH[1]} to=${BASH_REMATCH[2]}
 [ "$from" -lt "$to" ] || stop 2 "no seed in '$seeds'"
+[[ -z $compares_first ]] || ((to - from > first_seeds)) || stop 2 "--first needs more than $first_seeds seeds"
 [[ $jobs =~ ^[1-9][0-9]{0,3}$ ]] || stop 2 "JOBS must be a number from 1 to 9999"
 check_list
 
@@ -101,6 +117,11 @@ RUSTC_WORKSPACE_WRAPPER=$root/ci/sim/coverage/rustc.sh \
   cargo build --release --locked -p quorate-sim --features marks --target-dir "$build" || stop 3 "the simulator cannot be built"
 
 rm -rf "$out/runs"
+if [ -n "$compares_first" ]; then
+  { search first $((from + first_seeds)) && search all "$to"; } || stop 1 "a seed failed"
+  ci/sim/coverage/missed.sh "$sim" "$out"/runs/{first,all} || stop 3 "the profile cannot be read"
+  exit
+fi
 for ((next = from; next < to; next = end)); do
   step=$((next < from + sample ? sample : piece * jobs))
   end=$((next + step < to ? next + step : to))

@@ -2,6 +2,9 @@
 # files that it names: the number of its lines, how many of them never ran, and the first of those, and then both counts for its
 # branches. Each condition has two branches. A method is named TYPE::METHOD.
 #
+# With `-v each_branch=1`, it prints "FILE FUNCTION LINE BRANCH COUNT" for each branch instead. BRANCH counts from 0 in each line: the
+# first condition is true, it is false, the second condition is true, and so on.
+#
 # It finds functions by their indentation, so the sources must be formatted by rustfmt. Panics and assertions do not count,
 # because a correct run never reaches them. Derived implementations and lines that only close a block do not count either.
 
@@ -36,18 +39,23 @@ function report(path,    name, number, text, indent, type, current, current_inde
       lines[current]++
       if (runs[number] == 0 && !missed[current]++) first[current] = number
       branches[current] += branches_at[number]; untaken[current] += untaken_at[number]
+      for (i = 0; each_branch && i < branches_at[number]; i++) print name, current, number, i, taken[number, i]
     }
     if (indent == current_indent && text ~ /}$/) current = ""
   }
   close(path)
-  for (i = 1; i <= count; i++) {
+  for (i = 1; !each_branch && i <= count; i++) {
     current = order[i]
     printf "%s %s %d %d %d ", name, current, lines[current], missed[current], first[current]
     printf "%d %d\n", branches[current], untaken[current]
   }
 }
 
-/^SF:/ { file = substr($0, 4); split("", runs); split("", branches_at); split("", untaken_at) }
+/^SF:/ { file = substr($0, 4); split("", runs); split("", branches_at); split("", untaken_at); split("", taken) }
 /^DA:/ { split(substr($0, 4), fields, ","); runs[fields[1]] = fields[2] + 0 }
-/^BRDA:/ { split(substr($0, 6), fields, ","); branches_at[fields[1]]++; untaken_at[fields[1]] += fields[4] + 0 == 0 }
+/^BRDA:/ {
+  split(substr($0, 6), fields, ",")
+  taken[fields[1], branches_at[fields[1]]++] = fields[4] + 0
+  untaken_at[fields[1]] += fields[4] + 0 == 0
+}
 /^end_of_record/ { report(file) }
