@@ -16,7 +16,7 @@ pub(crate) mod scheduler;
 pub(crate) mod script;
 pub(crate) mod swarm;
 pub(crate) mod text_file;
-mod thresholds;
+pub(crate) mod thresholds;
 pub(crate) mod wire;
 pub(crate) mod words;
 pub(crate) mod workload;

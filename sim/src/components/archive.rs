@@ -21,6 +21,7 @@ mod oracle;
 pub(super) mod policy;
 pub(super) mod scenes;
 pub(super) mod storage;
+pub(super) mod storm;
 
 const MINUTE: Nanos = 60 * SECOND;
 const HOUR: Nanos = 60 * MINUTE;

@@ -6,12 +6,15 @@ use super::Test;
 mod lanes;
 mod leaks;
 mod turns;
+mod waits;
 
 pub(super) const TESTS: &[Test] = tests! {
     /// A lane never exceeds its capacity, serves each connection in order, and lets no call wait without need.
     "exercise/budget": policy => Plain(lanes::compete),
     /// Stalled connections are evicted from the largest down, and only until the waiting call fits.
     "budget/eviction": policy => Plain(lanes::evict),
+    /// A call that blocks its lane is refused, and paused streams and stalled requests are evicted, each after its timeout.
+    "budget/waits": policy => Plain(waits::run),
     /// Connections take turns on the worker threads, and none gets all of them.
     "budget/turns": policy => Plain(turns::take_turns),
     /// A client that leaks is refused only near the end of the memory, never exhausts it, and does not affect the others.

@@ -12,7 +12,7 @@ use quorate_core::{BootId, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
 
 use super::Body::{OnStore, Plain};
-use super::archive::{deposed, policy, scenes, storage};
+use super::archive::{deposed, policy, scenes, storage, storm};
 use super::{Test, below};
 
 mod admission;
@@ -20,12 +20,14 @@ mod applier;
 mod boot;
 mod elections;
 mod format;
+mod interludes;
 mod large_revisions;
 mod links;
 mod log;
 pub(crate) mod log_model;
 mod logins;
 mod remedies;
+mod restores;
 pub(crate) mod segments;
 mod startup;
 
@@ -51,6 +53,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/sessions" => Plain(startup::sessions),
     /// The first twelve days of the trial `year`.
     "member/archive" => Plain(|rng| super::archive::run(12, rng)),
+    /// Under dense faults of the storage and the members, each export is right or refused, and the archive recovers.
+    "member/archive-storm" => Plain(storm::run),
     /// Old objects expire although the storage refuses to delete young ones.
     "member/archive-locks" => Plain(scenes::locked_young_objects),
     /// The leader reports a storage that deletes bases within the retention time.
@@ -119,8 +123,12 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/deadlines": policy => Plain(startup::deadlines),
     /// Learners and diverged members refuse the right calls, and oversized or overlapping requests are refused.
     "exercise/admission" => OnStore(admission::exercise),
+    /// A member lists the initial members before they have records, ignores late commands, and serves nothing without its index.
+    "exercise/interludes" => OnStore(interludes::exercise),
     /// Logins and writes are retried while users change, and a session lasts for one TTL after its last use.
     "exercise/logins" => OnStore(logins::exercise),
+    /// A restore whose calls fail, repeat and arrive late leaves the data and the users that its client reports.
+    "exercise/restores" => OnStore(restores::exercise),
     /// A full prefix quota leaves a small room for the write with which Kubernetes begins a compaction.
     "exercise/remedies" => OnStore(|mut member, _| remedies::check_compactor(&mut member)),
     /// A put that has waited for its turn is refused if the puts before it have filled its prefix quota.

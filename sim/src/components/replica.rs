@@ -19,12 +19,15 @@ mod rebuild;
 mod requests;
 mod snapshots;
 pub(super) mod steps;
+mod storm;
 mod switch;
 mod waits;
 
 pub(super) const TESTS: &[Test] = tests! {
     /// Clients see no anomaly in a sample of the runs of `quorate-sim explore -k 1`.
     "protocol/small-runs" => Seed(super::explore::trial),
+    /// Under dense random faults, each call is linearizable and answered in time, the states agree, and all members recover.
+    "protocol/storm" => Plain(storm::run),
     /// A member refuses writes beyond the configured limits on its applier's lag and on its queue.
     "protocol/queue": policy => Plain(requests::queue),
     /// A follower whose applier hangs stops taking entries, and catches up afterwards.

@@ -9,6 +9,7 @@ use quorate_core::entry::{Configuration, Entry, Payload, RecoveryState};
 use quorate_core::error::Error;
 use quorate_core::format::codec;
 use quorate_core::operation::{Operation, OperationResult, Proposal, Provenance};
+use quorate_core::parallel::Sequential;
 use quorate_core::replica::io::{Request, Response};
 use quorate_core::request::PutRequest;
 use quorate_core::rng::Rng;
@@ -151,6 +152,9 @@ impl Standalone {
     pub(super) fn execute(&mut self, proposals: &[Proposal]) -> Batch {
         let batch = self.store.execute(&self.entries(proposals), &self.rows);
         self.rows.write(&batch.writes);
+        if batch.applied.is_restored {
+            self.store.reload(&self.rows, &Sequential).expect("the stage was checked");
+        }
         self.status.applied = batch.applied.index;
         batch
     }

@@ -18,6 +18,8 @@ mod users;
 pub(super) const TESTS: &[Test] = tests! {
     /// Reads, writes, compactions and restores of up to 34,000 keys agree with the model.
     "exercise/keys" => OnStore(keys::exercise),
+    /// Reads, writes, compactions and restores agree with the model for very long keys, and under low thresholds.
+    "exercise/long-keys" => OnStore(keys::exercise_long_keys),
     /// Damaged rows and inconsistent backups are refused, and similar states have different hashes.
     "exercise/integrity" => OnStore(integrity::exercise),
     /// Changes and lists of users and roles, including `root`, agree with the reference monitor.

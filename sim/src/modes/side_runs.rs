@@ -14,6 +14,14 @@ const FULL_ROUNDS: u64 = 3;
 const LATER_ONE_IN: u64 = 100;
 /// A test runs with as many seeds in one turn as take this many microseconds, but at least once.
 const TURN_MICROS: u64 = 16_000;
+/// These tests keep reaching new situations with further seeds, so their turns take this many microseconds instead.
+const LONG_TURNS: [(&str, u64); 5] = [
+    ("protocol/storm", 900_000),
+    ("protocol/small-runs", 250_000),
+    ("member/archive-storm", 300_000),
+    ("exercise/long-keys", 150_000),
+    ("exercise/restores", 50_000),
+];
 
 /// A kind, and a seed for it.
 pub(crate) type SideRun = (&'static Kind, u64);
@@ -27,7 +35,9 @@ pub(crate) fn of(seed: u64, position: u64) -> Vec<SideRun> {
     let (cycle, turn) = (seed / PERIOD % (1 << 48), seed % PERIOD);
     let tests = (0..PERIOD).cycle().zip(kinds::all().filter(|kind| kind.is_component_test()));
     let tests = tests.filter(|(own_turn, _)| *own_turn == turn).flat_map(|(_, test)| {
-        let runs = test.cost_micros.map_or(1, |micros| (TURN_MICROS / micros.max(1)).max(1));
+        let turn_micros =
+            LONG_TURNS.iter().find(|(name, _)| *name == test.name).map_or(TURN_MICROS, |(_, micros)| *micros);
+        let runs = test.cost_micros.map_or(1, |micros| (turn_micros / micros.max(1)).max(1));
         (cycle * runs..(cycle + 1) * runs).map(move |seed| (test, seed))
     });
     let scenario = liveness::SCENARIO_SEEDS.get(turn as usize).map(|first| first + cycle * liveness::SCENARIO_PERIOD);

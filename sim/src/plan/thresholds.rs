@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use quorate_core::knob::Knob;
+use quorate_core::rng::Rng;
 
 use super::schedule::Fault;
 use super::swarm::{Setup, named_stream, pick};
@@ -34,13 +35,27 @@ pub(super) fn range(knob: Knob) -> RangeInclusive<u32> {
     }
 }
 
+fn draw_value(knob: Knob, rng: &mut Rng) -> u32 {
+    let (low, high) = range(knob).into_inner();
+    low + ((rng.below(u64::from(high - low + 1)) as u32) >> rng.below(3))
+}
+
+/// Moves three quarters of the thresholds for the rest of this thread's life, for a test without a [`Setup`].
+pub(crate) fn move_most(rng: &mut Rng) {
+    for &knob in Knob::ALL {
+        if rng.chance(3, 4) {
+            knob.set(draw_value(knob, rng));
+        }
+    }
+}
+
 /// Draws the thresholds that differ from the server's. A run moves none, a quarter or three quarters of them.
 pub(super) fn draw(setup: &Setup) -> Vec<(Knob, u32)> {
     let quarters = pick(&mut named_stream(setup.seed, "thresholds"), &[(1, 0), (2, 1), (2, 3)]);
     let has_bloat = setup.schedule.iter().any(|it| matches!(it.fault, Fault::Bloat { .. }));
     let draw = |&knob: &Knob| {
-        let (rng, (low, high)) = (&mut named_stream(setup.seed, &format!("{knob:?}")), range(knob).into_inner());
-        let value = low + ((rng.below(u64::from(high - low + 1)) as u32) >> rng.below(3));
+        let rng = &mut named_stream(setup.seed, &format!("{knob:?}"));
+        let value = draw_value(knob, rng);
         // A short run would end before the server's delay.
         let is_needed = knob == Knob::RebuildDelayMicros && has_bloat;
         ((rng.chance(quarters, 4) || is_needed) && !setup.is_migration()).then_some((knob, value))

@@ -6,7 +6,7 @@ use quorate_core::Blob;
 use quorate_core::Revision;
 use quorate_core::request::{KeyRange, RangeRequest};
 use quorate_core::rng::Rng;
-use quorate_member::archive::{ReadError, Target, Timeline, WallTime, read_timelines, restore, state_at};
+use quorate_member::archive::{ReadError, Target, Timeline, read_timelines, restore, state_at};
 use quorate_member::backend::Backend as _;
 
 use super::cluster::{Cluster, KEYS, REPLAYED_MAX, date};
@@ -213,13 +213,13 @@ impl Oracle {
                 .iter()
                 .any(|clock| self.is_shown(clock, moment, named) || self.is_skipped(clock, moment, named));
         require!(is_right, "{time} of day {} gives revision {named}, not {expected}", moment / DAY);
-        if exports { check_export(timeline, objects, time, named) } else { Ok(()) }
+        if exports { check_export(timeline, objects, Target::Time(time), named) } else { Ok(()) }
     }
 }
 
-/// An export of `time` must have the keys of `revision`, unless it needs an unreadable object.
-fn check_export(timeline: &Timeline, objects: &mut Objects, time: WallTime, revision: Revision) -> Outcome {
-    let restored = match restore(timeline, Target::Time(time), objects, &mut SimBackends::new(Rng::new(0), 1)) {
+/// An export of `target` must have the keys of `revision`, unless it needs an unreadable object.
+pub(super) fn check_export(timeline: &Timeline, objects: &mut Objects, target: Target, revision: Revision) -> Outcome {
+    let restored = match restore(timeline, target, objects, &mut SimBackends::new(Rng::new(0), 1)) {
         Err(ReadError::Unrestorable { problems, .. }) if problems.iter().any(|it| objects.1.contains(&it.name)) => {
             return Ok(());
         }
@@ -229,6 +229,6 @@ fn check_export(timeline: &Timeline, objects: &mut Objects, time: WallTime, revi
     let mut kvs = restored.store.view().range(&restored.backend.snapshot(), &all).map_err(|it| it.to_string())?.kvs;
     kvs.sort_by_key(|kv| kv.mod_revision);
     let expected = ((revision.0 - KEYS + 1).max(2)..=revision.0).map(|it| Blob::copy(it.to_string().as_bytes()));
-    require!(kvs.iter().map(|kv| kv.value.clone()).eq(expected), "{time} is exported as {kvs:?}");
+    require!(kvs.iter().map(|kv| kv.value.clone()).eq(expected), "{target} is exported as {kvs:?}");
     Ok(())
 }

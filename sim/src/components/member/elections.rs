@@ -25,8 +25,12 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     for (id, _) in LEASES {
         succeeds("a grant", member.call(pb::LeaseGrantRequest { id, ttl: 60 }))?;
     }
-    for (error, code) in [(Error::Stopped, Code::Unavailable), (Error::NoLeader, Code::Unknown)] {
-        let status = Observe::default().advance(Err(error.into())).err();
+    for (error, code) in [
+        (Error::Stopped.into(), Code::Unavailable),
+        (Error::NoLeader.into(), Code::Unknown),
+        (Status::new(Code::OutOfRange, "an error that etcd does not have"), Code::OutOfRange),
+    ] {
+        let status = Observe::default().advance(Err(error)).err();
         same!("the code of an inner call's error", status.map(|it| it.code), Some(code));
     }
     contend(&mut member, rng, true, |lease, _| Lock::from(LockRequest { name: NAME, lease }))?;

@@ -8,6 +8,7 @@ use quorate_core::auth::{AuthCommand, AuthRevision, Author, ROOT, SessionChange,
 use quorate_core::command::Command;
 use quorate_core::error::Error;
 use quorate_core::replica::io::{Request, Response};
+use quorate_core::request::{RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_core::store::Need;
 use quorate_core::{Instant, LogIndex};
@@ -34,6 +35,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
         same!("a login during {changes} changes", found, token.ok_or(Error::AuthOldRevision.into()));
     }
     check_grant(&mut member)?;
+    check_unusual_callers(&mut member)?;
     check_supplied_hashes(&mut member)?;
     member.author = Author::Nobody;
     for action in 0..4 {
@@ -84,6 +86,35 @@ fn check_grant(member: &mut Standalone) -> Outcome {
         succeeds("deleting the user", apply(member, std::slice::from_ref(&delete)))?;
     }
     Ok(())
+}
+
+/// A deleted user has no permission, a user without a password cannot log in, and a txn without effects needs no user.
+fn check_unusual_callers(member: &mut Standalone) -> Outcome {
+    let add = AuthCommand::UserAdd { name: "certified".into(), password: None, no_password: true };
+    succeeds("adding a user", member.apply(Author::Member, Command::Auth(add)))?;
+    let request = pb::AuthenticateRequest { name: "certified".into(), password: String::new() };
+    let refusal = first_error(member, AuthenticateCall::new(request), [Event::Answered(Ok(Response::Readable))]);
+    same!("a login without a password", refusal, Some(Error::NoPasswordUser.into()));
+    let events = [
+        Event::Answered(Ok(Response::Readable)),
+        Event::Authenticated(Token::Session("secret".into())),
+        Event::Answered(Err(Error::Timeout.into())),
+    ];
+    same!("a login whose session is not opened", first_error(member, login(), events), Some(Error::Timeout.into()));
+
+    let (view, deleted) = (member.store.view(), Author::User { name: "deleted".into(), revision: AuthRevision(1) });
+    for need in [Need::AnyUser, Need::Root] {
+        same!("the call of a deleted user", view.authorize_call(&deleted, &need), Err(Error::UserNotFound));
+    }
+    let void = TxnRequest { success: vec![RequestOp::Txn(TxnRequest::default())], ..TxnRequest::default() };
+    same!("an anonymous txn without effects", view.authorize_call(&Author::Nobody, &Need::Txn(&void)), Ok(()));
+    Ok(())
+}
+
+/// Passes `events` to the new call of an anonymous client, until it fails.
+fn first_error(member: &Standalone, mut call: impl Call, events: impl IntoIterator<Item = Event>) -> Option<Status> {
+    let advance = |event| member.with_state(|state| call.advance(event, state, &|| Ok(Author::Nobody))).err();
+    [Event::Received].into_iter().chain(events).find_map(advance)
 }
 
 /// A password change without a password stores the client's hash, and never the hash of the empty password.
@@ -140,6 +171,13 @@ fn check_retries(member: &Standalone) -> Outcome {
     same!("the attempts with ever newer identities", attempts(member, &Error::AuthOldRevision, learns)?, 10);
     same!("the attempts without a newer identity", attempts(member, &Error::AuthOldRevision, never_learns)?, 1);
     same!("the attempts without a permission", attempts(member, &Error::PermissionDenied, learns)?, 1);
+
+    // Authentication was enabled only while the put was applied. A client without credentials gets no second attempt.
+    for is_anonymous in [false, true] {
+        let put = MethodCall::new(pb::PutRequest { key: "key".into(), ..Default::default() }, is_anonymous);
+        let events = [Event::Answered(Err(Error::UserEmpty.into())), Event::Answered(Ok(Response::Readable))];
+        same!("whether a put without a user fails", first_error(member, put, events).is_some(), is_anonymous);
+    }
     Ok(())
 }
 

@@ -30,6 +30,8 @@ pub(super) struct Proxy {
     connections: Vec<Hold>,
     /// The time in milliseconds.
     now: u64,
+    /// The highest revision that the proxy has shown to a client.
+    pub(super) newest: i64,
     /// The newest upstream.
     last: UpstreamId,
     /// The times of all progress requests to members.
@@ -91,7 +93,7 @@ impl Proxy {
         let config = Config { namespace, fragment_bytes: 16, unread_bytes_max: 1 << 20, holdings: holdings.clone() };
         let (watches, last) = (Watches::new(config, u64::MAX, at(0)), UpstreamId(0));
         let (connections, now, polls, reading, monitor, outputs) = Default::default();
-        let mut it = Self { watches, holdings, connections, now, last, polls, reading, monitor, outputs };
+        let mut it = Self { watches, holdings, connections, now, newest: 0, last, polls, reading, monitor, outputs };
         it.open(1).open(2);
         it
     }
@@ -142,7 +144,7 @@ impl Proxy {
     pub(super) fn request(&mut self, client: u64, request: RequestUnion) -> &mut Self {
         assert!(self.reading.remove(&client), "the proxy does not read from client {client}");
         let request = pb::WatchRequest { request_union: Some(request) };
-        self.step(Input::Request { client: ClientId(client), request, newest: 0 })
+        self.step(Input::Request { client: ClientId(client), request, newest: self.newest })
     }
 
     pub(super) fn create(&mut self, client: u64, create: pb::WatchCreateRequest) -> &mut Self {

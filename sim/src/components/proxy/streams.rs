@@ -3,17 +3,19 @@
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_core::Instant;
+use quorate_core::error::Error;
 use quorate_core::rng::Rng;
 use quorate_member::proxy::watch::{ClientId, Input};
 
-use super::bench::{MEMORY_BYTES, Proxy, created, keys, notification, progress, put};
+use super::bench::{MEMORY_BYTES, Proxy, created, keys, notification, progress, put, refused};
 use crate::components::Outcome;
 use crate::plan::draw::one_of;
 
 const PROGRESS: RequestUnion = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
-    [queued_requests, held_events, fragments, leaked_watchers].iter().try_for_each(|part| part(&mut Proxy::new(), rng))
+    let parts = [queued_requests, held_events, fragments, leaked_watchers, lagging_members, closed_stream];
+    parts.iter().try_for_each(|part| part(&mut Proxy::new(), rng))
 }
 
 /// Each progress request gets one answer, and never one with a revision before the watcher's creation.
@@ -82,4 +84,26 @@ fn fragments(it: &mut Proxy, rng: &mut Rng) -> Outcome {
     it.gives(if fragment { "1/0 k@7, 1/0 k@7" } else { "1/0 k@7" })?;
     let header = Some(pb::ResponseHeader { revision: 7, raft_term: 2, ..Default::default() });
     it.request(1, PROGRESS).answer(pb::WatchResponse { header, ..progress(7) }).gives("1/-1 progress 7 in term 2")
+}
+
+/// A watcher begins at no revision before one that its client has seen, and outlasts a member that cannot reach its leader.
+fn lagging_members(it: &mut Proxy, _: &mut Rng) -> Outcome {
+    it.newest = 9;
+    it.create(1, keys("a", 0)).gives("probe")?;
+    (0..2).try_for_each(|_| it.answer(created(5)).gives("close, probe"))?;
+    for answer in [created(5), refused(Error::NoLeader)] {
+        it.answer(answer).gives("close")?;
+        it.wait(400).gives("probe")?;
+    }
+    it.answer(created(9)).gives("1/0 created, close, feed 9")?;
+    it.answer(refused(Error::NoLeader)).wait(400).gives("close, feed 9")?;
+    it.answer(created(9)).answer(notification(8)).gives("")?;
+    it.answer(put(10)).gives("1/0 k@10")
+}
+
+/// The inputs that were queued when a client's stream ended have no effect.
+fn closed_stream(it: &mut Proxy, _: &mut Rng) -> Outcome {
+    it.watch(1, keys("a", 0));
+    it.step(Input::Close(ClientId(1))).gives("close")?;
+    it.step(Input::Taken(ClientId(1), 1)).create(1, keys("b", 0)).step(Input::Close(ClientId(1))).wait(3_000).gives("")
 }

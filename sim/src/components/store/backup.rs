@@ -79,7 +79,7 @@ pub(in crate::components) fn round_trip(
 }
 
 /// Writes a snapshot file, and checks that HashKV of the state is the hash of the file's bytes.
-pub(super) fn save(view: &View, rows: &(dyn Rows + Sync), rng: &mut Rng) -> Outcome<EtcdFile<Bytes>> {
+pub(in crate::components) fn save(view: &View, rows: &(dyn Rows + Sync), rng: &mut Rng) -> Outcome<EtcdFile<Bytes>> {
     let position = RaftPosition { applied: LogIndex(1), term: Term(1), voters: vec![ID] };
     let (mut export, mut bytes) = (Export::new(view.clone(), rows, &position), Vec::new());
     while (bytes.len() as u64) < export.bytes() {

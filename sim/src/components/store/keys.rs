@@ -22,6 +22,7 @@ use crate::components::Outcome;
 use crate::components::standalone::{Standalone, put};
 use crate::plan::draw::one_of;
 use crate::plan::swarm::{Mix, pick};
+use crate::plan::thresholds;
 use crate::plan::workload::{Generator, Known};
 
 pub(in crate::components) const LEASE: LeaseId = LeaseId(7);
@@ -31,10 +32,31 @@ pub(in crate::components) const MIX: Mix = Mix { puts: 2, ranges: 2, deletes: 1,
 /// buckets from 8,192 keys on, and HashKV needs several jobs from 32,768 on.
 const SIZES: [(u64, u64); 5] = [(300, 40), (160, 450), (25, 1_200), (8, 8_500), (1, 34_000)];
 
-/// Fills a store, restores its backup, and deletes most of it. Clients read and write between these steps.
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let keys = pick(rng, &SIZES);
     fill(&mut member, rng, keys)?;
+    use_and_shrink(member, rng, keys)
+}
+
+/// Uses a small store under low thresholds. Neighbouring keys fill the nodes of the index, and may not fit in the key of a row.
+pub(super) fn exercise_long_keys(mut member: Standalone, rng: &mut Rng) -> Outcome {
+    const KEYS: u64 = 40;
+    thresholds::move_most(rng);
+    fill(&mut member, rng, KEYS)?;
+    let prefix =
+        format!("k{:03}", one_of(rng, &[0, KEYS / 2, KEYS])) + &"y".repeat(one_of(rng, &[3_000, 9_000, 66_000]));
+    for _ in 0..12 {
+        let value = vec![b'v'; one_of(rng, &[1, 1, 20_000])];
+        member.prepare(Command::Put(put(format!("{prefix}{}", rng.below(10)), value)))?;
+    }
+    let (range, target) = (KeyRange::From(prefix.into_bytes().into()), CompareTarget::Value("".into()));
+    let compare = vec![Compare { range, result: CompareResult::Greater, target }];
+    check_op(&mut member, &Namespace::default(), &Op::Txn(TxnRequest { compare, ..TxnRequest::default() }))?;
+    use_and_shrink(member, rng, KEYS)
+}
+
+/// Restores the backup of a store with this many `keys`, and deletes most of them. Clients read and write between these steps.
+fn use_and_shrink(mut member: Standalone, rng: &mut Rng, keys: u64) -> Outcome {
     check_range_compares(&mut member)?;
     if rng.chance(1, 2) {
         compact(&mut member, rng)?;

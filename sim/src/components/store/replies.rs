@@ -145,7 +145,10 @@ pub(super) fn check_stream(member: &mut Standalone, rng: &mut Rng, range: &Range
     let ceiling = one_of(rng, &[300, 1_500, 20_000, u64::MAX, u64::MAX, u64::MAX]);
     let mut settings = member.settings.clone();
     settings.limits.request_bytes_max = target;
-    let (_, mut stream) = succeeds("RangeStream", RangeStream::begin(wire::message(wire::encode(&op).1), &settings))?;
+    let mut request: pb::RangeRequest = wire::message(wire::encode(&op).1);
+    // A negative limit is no limit either.
+    request.limit -= i64::from(request.limit == 0 && rng.chance(1, 3));
+    let (_, mut stream) = succeeds("RangeStream", RangeStream::begin(request, &settings))?;
     let (mut joined, mut rest) = (Vec::new(), &expected.kvs[..]);
     loop {
         let mut next = |bytes| {

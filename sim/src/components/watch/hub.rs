@@ -148,6 +148,9 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     }
     client.budget.get().reserved = 0;
     client.step(Input::Close(STREAM))?;
+    // These inputs were queued when the stream ended.
+    client.step(Input::Taken(STREAM, 1))?;
+    client.step(Input::Create(STREAM, watch("a", first)))?;
     same!("a hub without streams", (client.hub.counts(), client.hub.deadline()), (Default::default(), Instant::FAR));
     Ok(())
 }
