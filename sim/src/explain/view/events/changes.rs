@@ -70,7 +70,7 @@ impl Narrator<'_> {
         let lost = crash.lost_entries.as_ref().map(|lost| self.marked(before, *lost.start(), *lost.end()));
         let is_key = lost.is_some_and(|marked| !marked.is_empty())
             || crash.lost_ballot.is_some_and(|ballot| self.view.focus.terms.contains(&ballot.term));
-        let text = format!("ends, which {}", crash.describe(self.view.states));
+        let text = format!("goes down, which {}", crash.describe(self.view.states));
         self.tell(change, Kind::Member, Mark::Key.only_if(is_key), &text);
     }
 
