@@ -29,6 +29,7 @@ use crate::env::Env;
 use crate::env::member::{CallId, Subscription};
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::Answer;
+use crate::plan::schedule::Topic;
 use crate::plan::workload::Token;
 use crate::plan::workload::client::ClientRequest;
 
@@ -204,6 +205,16 @@ impl Actors {
     /// If no actor owns the link. The probe's link belongs to the final phase.
     pub(crate) fn on_link(&mut self, link: usize) -> &mut dyn Actor {
         self.iter_mut().find(|actor| actor.links().contains(&link)).expect("an actor owns the link")
+    }
+
+    /// Returns the topic of the tool that uses `link`, unless an ordinary client does.
+    pub(crate) fn tool_on(&self, link: usize) -> Option<Topic> {
+        let tools = [
+            (self.admins.links(), Topic::Membership),
+            (self.operators.links(), Topic::Operator),
+            (self.restorer.links(), Topic::Restore),
+        ];
+        tools.into_iter().find(|(links, _)| links.contains(&link)).map(|(_, topic)| topic)
     }
 
     /// Schedules the script, if there is one, and the first step of every client.

@@ -122,6 +122,8 @@ pub(crate) struct Env {
     pub(crate) huge_entries_until: Nanos,
     /// Until this time, compactions delete no rows.
     pub(crate) compactions_wait_until: Nanos,
+    /// Until this time, the administrators keep one learner.
+    pub(crate) learner_stays_until: Nanos,
     /// Whether the members measure their indexes. It stays false until some memory is limited, which saves time.
     pub(crate) measures_indexes: bool,
     /// The number of requests that the workloads have sent.
@@ -163,6 +165,7 @@ impl Env {
             is_overloaded: false,
             huge_entries_until: 0,
             compactions_wait_until: 0,
+            learner_stays_until: 0,
             measures_indexes: false,
             workload_requests: 0,
             disturbances: Disturbances::new(setup.machines()),

@@ -75,6 +75,8 @@ enum Phase {
     /// In some runs all clients pause when the faults have ended, and each member must answer a read promptly. See
     /// `idle_reads.rs`.
     Quiet,
+    /// In some runs most clients pause until the members have finished their own steps. See `oracles/retries.rs`.
+    Retrying,
     /// Faults have ended. Clients continue until this time, or until they have sent enough operations.
     Recovering { until: Nanos },
     /// In some runs a minority gets lasting faults. Most clients pause while `is_quiet`. See `outage.rs`.
@@ -114,7 +116,7 @@ impl Phase {
             Self::MajorityHealed { .. } | Self::Recovering { .. } | Self::Outage { is_quiet: false } => {
                 RunStage::Healing
             }
-            Self::Quiet | Self::Outage { is_quiet: true } => RunStage::Quiet,
+            Self::Quiet | Self::Retrying | Self::Outage { is_quiet: true } => RunStage::Quiet,
             _ => RunStage::Ending,
         }
     }
@@ -239,12 +241,12 @@ impl FinalPhase {
                     self.probe.deadline = oracles.deadline(env, now);
                     self.phase = Phase::Quiet;
                 } else {
-                    self.begin_recovery(env, actors, now);
+                    self.begin_retries(env, actors, now);
                 }
             }
             Phase::Quiet => {
                 if self.idle_reads.read_while_quiet(env, oracles, &mut self.probe, now)? {
-                    self.begin_recovery(env, actors, now);
+                    self.begin_retries(env, actors, now);
                 }
             }
             Phase::MajorityHealed { step } => match self.probe.targets.get(step / 2).copied() {
@@ -256,9 +258,14 @@ impl FinalPhase {
                 None => {
                     note_healing(env, now, "the stragglers");
                     heal_all(env, now);
-                    self.begin_recovery(env, actors, now);
+                    self.begin_retries(env, actors, now);
                 }
             },
+            Phase::Retrying => {
+                if oracles.check_retries(env, self.began, now)? {
+                    self.begin_recovery(env, actors, now);
+                }
+            }
             Phase::Recovering { until } => {
                 let planned = env.setup.clients as u64 * (env.setup.duration / env.setup.think.max(MILLI));
                 let enough = if self.is_brief { 0 } else { planned * OPERATIONS_PERCENT_MIN / 100 };
@@ -398,6 +405,15 @@ impl FinalPhase {
         self.probe.targets = oracles.probe_targets(env);
         self.probe.deadline = oracles.deadline(env, now);
         Phase::Probing { after_power_cut: false, step: 0 }
+    }
+
+    /// Lets the healed cluster finish its own steps while clients pause. In half of the runs it must do that under load instead.
+    fn begin_retries(&mut self, env: &Env, actors: &mut Actors, now: Nanos) {
+        if !env.is_embedded && swarm::named_stream(env.setup.seed, "retries").chance(1, 2) {
+            self.phase = Phase::Retrying;
+        } else {
+            self.begin_recovery(env, actors, now);
+        }
     }
 
     /// Lets the clients continue on the healed cluster.

@@ -107,5 +107,7 @@ pub use env::totals::Totals;
 #[cfg(madsim)]
 pub use madsim;
 pub use oracles::{Class, Oracle, Violation};
-pub use plan::schedule::{Ailment, Fault, FlagEdit, Impairment, Mishap, ParseError, ScheduledFault, Storage, Users};
+pub use plan::schedule::{
+    Ailment, Fate, Fault, FlagEdit, Impairment, Mishap, ParseError, ScheduledFault, Storage, Topic, Users,
+};
 pub use plan::scheduler::Scheduler;

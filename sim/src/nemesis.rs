@@ -6,9 +6,11 @@
 use self::aim::Aim;
 use self::faults::apply_fault;
 use self::former_member::FormerMember;
+use self::laggards::Laggards;
 use self::late_frames::LateFrames;
 use self::leader_disruption::LeaderDisruption;
 use self::leader_isolation::LeaderIsolation;
+use self::lossy_requests::{LossyRequests, Rule};
 use self::stragglers::Stragglers;
 use self::transitions::Transitions;
 use crate::devices::time::Nanos;
@@ -25,9 +27,11 @@ mod aim;
 mod effects;
 pub(crate) mod faults;
 pub(crate) mod former_member;
+mod laggards;
 pub(crate) mod late_frames;
 mod leader_disruption;
 mod leader_isolation;
+mod lossy_requests;
 mod operator;
 mod remedies;
 pub(crate) mod state_damage;
@@ -41,9 +45,11 @@ pub(crate) mod upgrades;
 pub(crate) struct Nemesis {
     pub(crate) aim: Aim,
     pub(crate) former_member: FormerMember,
+    pub(crate) laggards: Laggards,
     pub(crate) late_frames: LateFrames,
     pub(crate) leader_disruption: LeaderDisruption,
     pub(crate) leader_isolation: LeaderIsolation,
+    pub(crate) lossy_requests: LossyRequests,
     pub(crate) stragglers: Stragglers,
     pub(crate) transitions: Transitions,
 }
@@ -53,9 +59,11 @@ impl Nemesis {
         Self {
             aim: Aim::new(setup.stream(Stream::Process, 9_000)),
             former_member: if setup.has_former_data { FormerMember::Awaited } else { FormerMember::Over },
+            laggards: Laggards::new(setup.stream(Stream::Schedule, 1_011)),
             late_frames: LateFrames::new(setup.machines()),
             leader_disruption: LeaderDisruption::new(setup.stream(Stream::Schedule, 99)),
             leader_isolation: LeaderIsolation::new(setup.stream(Stream::Schedule, 98)),
+            lossy_requests: LossyRequests::new(setup.stream(Stream::Schedule, 1_012)),
             stragglers: Stragglers::default(),
             transitions: Transitions::new(setup.stream(Stream::Schedule, 97), setup.machines()),
         }
@@ -66,6 +74,8 @@ impl Nemesis {
         self.leader_disruption.reseed(sample);
         self.leader_isolation.reseed(sample);
         self.transitions.reseed(sample);
+        self.laggards.reseed(sample);
+        self.lossy_requests.reseed(sample);
     }
 
     /// Injects a fault of the schedule, and logs whether it has happened. Returns false if it is skipped.
@@ -109,6 +119,11 @@ impl Nemesis {
             Fault::DisruptLeaders { after, span } => self.leader_disruption.begin(now, after, span),
             Fault::IsolateLeaders { after, span } => self.leader_isolation.begin(now, after, span),
             Fault::DisruptTransitions { span } => self.transitions.begin(now, span),
+            Fault::LossyRequests { topic, fate, percent, delay_max, span } => {
+                self.lossy_requests.add(Rule { topic, fate, percent, delay_max, until: now + span });
+            }
+            Fault::StallHandovers { span } => self.lossy_requests.stall_handovers(now, span),
+            Fault::LagMembers { span } => self.laggards.begin(now, span),
             Fault::Straggler { member, impairment } => self.stragglers.planned.push((member, impairment)),
             Fault::Outage { place, ailment } => _ = self.stragglers.outage.insert(place, ailment),
             _ => {}

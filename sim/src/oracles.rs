@@ -56,6 +56,7 @@ pub(crate) mod rest;
 pub(crate) mod restart;
 mod restore;
 mod restored;
+mod retries;
 pub(crate) mod rules;
 pub(crate) mod sequence;
 pub(crate) mod space;

@@ -216,6 +216,10 @@ impl World {
             return Err(Oracle::Livelock.suspicion(text));
         }
         self.check_history_so_far(now)?;
+        let tool_on = |link| self.actors.tool_on(link);
+        let Some(event) = self.nemesis.lossy_requests.pass_call(&mut self.env, now, event, tool_on) else {
+            return Ok(());
+        };
         if let Some(proxy) = &mut self.actors.proxy
             && proxy.intercept(&mut self.env, &self.oracles, now, &event)?
         {

@@ -41,6 +41,8 @@ pub(crate) struct Admins {
     authors: Vec<(Option<Token>, LogIndex)>,
     /// The changes of a scenario. If it has some, the last administrator makes them, and nothing else.
     planned: PlannedChanges,
+    /// The learner that [`Fault::KeepLearner`] keeps.
+    kept: Option<NodeId>,
 }
 
 impl Actor for Admins {
@@ -54,7 +56,8 @@ impl Actor for Admins {
 
     fn schedule(&mut self, env: &mut Env) {
         for admin in 0..env.setup.admins() {
-            let at = env.setup.clients_from + self.admins[admin].think_time(SECOND);
+            let pause = env.setup.churn.map_or(SECOND, |churn| SECOND.min(2 * churn.pause));
+            let at = env.setup.clients_from + self.admins[admin].think_time(pause);
             let link = env.admin_links.start + admin;
             env.events.push(at, queue::client(link, 2), Event::ClientStep { link, timer: 0 });
         }
@@ -64,8 +67,10 @@ impl Actor for Admins {
         let number = link - env.admin_links.start;
         let members = env.members();
         let free: Vec<usize> = (0..env.machines.len()).filter(|machine| env.machines[*machine].id.is_none()).collect();
+        let lacks_learner = self.keep_learner(env, oracles, now);
         let known = self.admins[number].known.iter().map(|member| NodeId(member.id));
-        let removable: Vec<NodeId> = known.filter(|id| may_remove(env, &oracles.membership, *id)).collect();
+        let removable: Vec<NodeId> =
+            known.filter(|id| Some(*id) != self.kept && may_remove(env, &oracles.membership, *id)).collect();
         let leads = env.leader().and_then(|leader| env.machines[leader].process.as_ref());
         let alarmed =
             leads.is_some_and(|process| process.published().view.alarms().any(|alarm| alarm.excluded().is_some()));
@@ -73,12 +78,14 @@ impl Actor for Admins {
         if admin.chance(1, 10) {
             admin.switch_member(&members);
         }
-        let task = if follows_plan(env, number) {
-            self.planned.next(env, oracles, now, admin)
-        } else if env.stage.is_final() {
-            admin.next_after_faults()
-        } else {
-            Some(admin.next(&free, &removable, alarmed))
+        let task = match free.first() {
+            _ if follows_plan(env, number) => self.planned.next(env, oracles, now, admin),
+            _ if env.stage.is_final() => admin.next_after_faults(),
+            // The other requests find a member that was added there without an answer.
+            Some(&machine) if lacks_learner && admin.removing.is_none() && admin.chance(3, 4) => {
+                Some(Task::Add { machine, learner: true })
+            }
+            _ => Some(admin.next(&free, &removable, self.kept, alarmed)),
         };
         env.requested_removals[number] = admin.removing;
         let Some(task) = task else { return };
@@ -156,7 +163,7 @@ impl Admins {
         (env.admin_links, env.requested_removals) = (links.clone(), vec![None; links.len()]);
         let admin = |n| Admin::new(env.setup.stream(Stream::Churn, n + 1), n % env.setup.members);
         let (admins, authors) = ((0..links.len()).map(admin).collect(), vec![(None, LogIndex(0)); links.len()]);
-        Self { links, admins, authors, planned: PlannedChanges::default() }
+        Self { links, admins, authors, kept: None, planned: PlannedChanges::default() }
     }
 
     /// Begins the change of the membership in a scenario's `line`, once the earlier changes are over.
@@ -167,6 +174,14 @@ impl Admins {
     /// Whether a change that was planned for `line` has not taken effect.
     pub(crate) fn lacks_change(&self, line: usize) -> bool {
         self.planned.lacks(line)
+    }
+
+    /// Updates the learner that is kept. Returns whether one should be kept, but the cluster has none.
+    fn keep_learner(&mut self, env: &Env, oracles: &Oracles, now: Nanos) -> bool {
+        let is_wanted = now < env.learner_stays_until;
+        let learners = oracles.membership.latest().values().filter(|member| is_wanted && member.is_learner);
+        self.kept = learners.map(|member| member.id).max_by_key(|id| Some(*id) == self.kept);
+        is_wanted && self.kept.is_none()
     }
 
     /// Checks that a change succeeds for the root role, and for no other.
@@ -254,7 +269,13 @@ impl Admins {
         if !matches!(task, Task::List(_)) {
             oracles.membership.check_reply(&MemberReply::Changed(&list), floor)?;
         }
-        let delay = if follows_plan(env, number) { planned::START_DELAY } else { self.admins[number].delay() };
+        // A learner that is to grow old must start early.
+        let is_urgent = now < env.learner_stays_until && self.kept.is_none();
+        let delay = if follows_plan(env, number) {
+            planned::START_DELAY
+        } else {
+            self.admins[number].delay() / if is_urgent { 10 } else { 1 }
+        };
         set_up_machines(env, oracles, now, &list, delay);
         let admin = &mut self.admins[number];
         if admin.removing.is_some_and(|id| list.iter().all(|member| member.id != id.0)) {

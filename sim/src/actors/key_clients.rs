@@ -16,6 +16,7 @@ use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::event::{Event, queue};
 use crate::env::member::CallId;
+use crate::env::situations::Situation;
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::call::{Answer, CallError};
 use crate::plan::script::TokenChoice;
@@ -188,6 +189,7 @@ impl KeyClients {
             _ if is_streamed(env, number, &request) => (Rpc::RangeStream, bytes),
             _ => (rpc, bytes),
         };
+        env.situations.note_if(encoded.0 == Rpc::RangeStream && token.is_some(), Situation::AuthorizedStream);
         env.send_call(now, member, call, encoded, token, timeout);
     }
 
@@ -317,11 +319,10 @@ impl KeyClients {
 }
 
 /// Whether the client sends this request as a `RangeStream`. Clients with odd numbers stream every range that can
-/// be streamed. Runs with users are exempt, because a stream is authorized when it begins and the audit sees only
-/// the end of a call.
+/// be streamed.
 fn is_streamed(env: &Env, client: usize, request: &ClientRequest) -> bool {
     let ClientRequest::Op(_, Op::Range(range)) = request else { return false };
     let is_in_order = range.sort_target == SortTarget::Key && range.sort_order != SortOrder::Descend;
-    let streams = client % 2 == 1 && !env.setup.policies.auth && !env.is_embedded;
+    let streams = client % 2 == 1 && !env.is_embedded;
     streams && is_in_order && !range.is_filtered()
 }

@@ -24,6 +24,7 @@ impl Env {
                 self.situations.note_if(condition, situation);
             }
         }
+        self.note_old_learners();
         self.situations.note_if(self.network.has_queued_on_uplink, Situation::ThinUplink);
     }
 }

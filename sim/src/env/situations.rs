@@ -5,7 +5,12 @@
 //! situation, add a line to the table. Either name a counter of [`Totals`] there, or call [`Situations::note`].
 
 mod features;
+mod membership;
 mod possible;
+
+use std::collections::BTreeMap;
+
+use quorate_core::NodeId;
 
 use super::totals::Totals;
 use crate::devices::time::Nanos;
@@ -90,6 +95,15 @@ situations! {
     Regrowth "a member joins a forced cluster",
     RejoinAfterChange "a member loses its disk after a change of membership",
     FrequentRestarts "a member restarts frequently",
+    AuthorizedStream "a user asks for a range stream",
+    LaggardAnswers "a member that missed a change answers a leader",
+    LaggardCampaigns "a member that missed a change campaigns",
+    LaggardVotes "a member that missed a change votes",
+    LaggardSnapshot "a member that missed a change gets a snapshot",
+    LearnerAfterElection "a learner stays one through an election",
+    LearnerAfterRestart "a learner stays one through its restart",
+    LearnerAfterRaise "a learner stays one through a raise of the level",
+    LearnerSnapshot "an admitted learner gets a snapshot",
 
     // The effects of faults. `nemesis/effects.rs` assigns them to the kinds of fault.
     Kill "kill: a process dies",
@@ -123,6 +137,12 @@ situations! {
     DisruptedTransition "disrupt-transitions: a member gets a fault",
     Transfer "transfer: another member leads",
     Straggler "straggler: a majority is healed alone",
+    LostRequest "lossy-requests: a member's message is lost",
+    RepeatedRequest "lossy-requests: a member's message is repeated",
+    LateRequest "lossy-requests: a member's message is late",
+    RequestAfterChange "lossy-requests: a message outlasts a change",
+    DisturbedTool "lossy-requests: a tool's call fails or is late",
+    StalledHandover "stall-handovers: a handover does not finish",
 
     FollowerFromDisk "a leader reads entries from its disk for a follower",
     ApplierFromDisk "a member reads entries from its disk to apply them",
@@ -134,11 +154,13 @@ pub(crate) struct Situations {
     is_reached: [bool; Situation::ALL.len()],
     /// For each effect, the time until which a fault of its kind is active.
     expected_until: [Nanos; Situation::ALL.len()],
+    /// The members that have been admitted as learners.
+    learners: BTreeMap<NodeId, membership::Admitted>,
 }
 
 impl Situations {
     pub(super) fn new() -> Self {
-        Self { is_reached: [false; _], expected_until: [0; _] }
+        Self { is_reached: [false; _], expected_until: [0; _], learners: BTreeMap::new() }
     }
 
     pub(crate) fn note(&mut self, situation: Situation) {

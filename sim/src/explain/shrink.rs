@@ -238,7 +238,10 @@ fn with_script(scheduler: Scheduler, setup: &Setup) -> Vec<Setup> {
     explicit.schedule.retain(|it| {
         !matches!(
             it.fault,
-            Fault::DisruptLeaders { .. } | Fault::IsolateLeaders { .. } | Fault::DisruptTransitions { .. }
+            Fault::DisruptLeaders { .. }
+                | Fault::IsolateLeaders { .. }
+                | Fault::DisruptTransitions { .. }
+                | Fault::LagMembers { .. }
         )
     });
     explicit.schedule.extend(report.leader_faults.into_iter().filter(|fault| fault.at <= setup.duration));

@@ -41,6 +41,7 @@ impl FinalPhase {
                 heal_all(env, now);
                 self.begin_recovery(env, actors, now);
             }
+            Phase::Retrying => self.begin_recovery(env, actors, now),
             Phase::Outage { .. } => self.outage.abandon(env, oracles, &mut self.probe, now),
             Phase::Drills => self.drills.abandon(env),
             Phase::Resting => self.cut_power(env, oracles, now),

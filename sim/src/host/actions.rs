@@ -80,7 +80,8 @@ impl Host<'_> {
                 if frame.bulk {
                     self.final_phase.drills.observe_bulk_frame(&frame.bytes);
                 }
-                send_frame(self.env, self.oracles, &mut self.nemesis.late_frames, now, member, frame)?;
+                let faults = (&mut self.nemesis.late_frames, Some(&mut self.nemesis.lossy_requests));
+                send_frame(self.env, self.oracles, faults, now, member, frame)?;
             }
         }
         self.env.add_links(now, member);
@@ -153,6 +154,7 @@ impl Host<'_> {
                 self.oracles.suspicions.tolerate(self.oracles.votes.check_election(id, &status))?;
             }
             self.oracles.suspicions.tolerate(self.oracles.membership.check_candidate(now, id, &status))?;
+            self.nemesis.lossy_requests.observe_status(self.env, now, &status);
             if status.role == Role::Candidate {
                 self.nemesis.leader_isolation.observe_candidate(self.env, now);
                 self.nemesis.late_frames.after_campaign(self.env, now, member);

@@ -44,6 +44,9 @@ impl Host<'_> {
         if matches!(rpc, Rpc::BeginRestore | Rpc::StageRestore | Rpc::PauseRestore | Rpc::CommitRestore) {
             self.nemesis.transitions.observe_restore_step(self.env, now, member, rpc == Rpc::CommitRestore);
         }
+        if matches!(rpc, Rpc::MemberAdd | Rpc::MemberPromote | Rpc::MemberRemove) {
+            self.nemesis.laggards.observe_request(self.env, now, member);
+        }
         match &mut self.env.machines[member].process {
             None => self.env.send_answer(now, call, Err(CallError::Refused)),
             Some(process) => {
@@ -85,6 +88,9 @@ impl Host<'_> {
                 self.answer(now, member, call, Err(Error::Stopped.into()), None)?;
             }
             CallProgress::Streaming(resumed) => {
+                if resumed.has_sent_chunk() {
+                    self.oracles.check_chunk(self.env, now, member, call)?;
+                }
                 let at = now + 1 + long_tail(&mut self.env.machines[member].rng, 5 * MILLI);
                 let event = Event::FinishCall { member, epoch, resumed: Box::new(resumed) };
                 self.env.events.push(at, queue::member(member, 3), event);

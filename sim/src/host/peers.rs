@@ -58,6 +58,7 @@ impl Host<'_> {
             });
             let summary = Summary::of(&bytes);
             self.oracles.check_frame(self.env, now, to, sender, &summary)?;
+            self.env.note_arrival((from, to), &summary);
             self.nemesis.late_frames.after_receiving(self.env, now, to, &summary);
         }
         if let Some(process) = &mut self.env.machines[to].process {

@@ -48,6 +48,10 @@ pub(super) fn observe_fault(env: &mut Env, now: Nanos, fault: Fault) {
         | Fault::DisruptLeaders { .. }
         | Fault::IsolateLeaders { .. }
         | Fault::DisruptTransitions { .. }
+        | Fault::LossyRequests { .. }
+        | Fault::StallHandovers { .. }
+        | Fault::LagMembers { .. }
+        | Fault::KeepLearner { .. }
         | Fault::Straggler { .. }
         | Fault::Bucket { .. }
         | Fault::LoseObject { .. }

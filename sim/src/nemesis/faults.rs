@@ -42,6 +42,12 @@ pub(crate) fn apply_fault(env: &mut Env, oracles: &mut Oracles, now: Nanos, faul
     is_applied
 }
 
+/// Schedules `fault`, and records it for the shrinker.
+pub(super) fn strike_later(env: &mut Env, at: Nanos, fault: Fault) {
+    env.recorder.record_fault(at, fault);
+    env.events.push(at, queue::NEMESIS, Event::LaterFault(fault));
+}
+
 /// Returns what `fault` disturbs for its span. A fault that strikes later records its disturbance then.
 fn disturbed_by(fault: Fault) -> Option<Disturbed> {
     match fault {
@@ -76,6 +82,9 @@ fn disturbed_by(fault: Fault) -> Option<Disturbed> {
         | Fault::DisruptLeaders { .. }
         | Fault::IsolateLeaders { .. }
         | Fault::DisruptTransitions { .. }
+        | Fault::LossyRequests { .. }
+        | Fault::StallHandovers { .. }
+        | Fault::LagMembers { .. }
         | Fault::Straggler { .. }
         | Fault::Outage { .. }
         | Fault::Bucket { .. }
@@ -90,6 +99,7 @@ fn disturbed_by(fault: Fault) -> Option<Disturbed> {
         | Fault::RemoveMember { .. }
         | Fault::Backup { .. }
         | Fault::Restore { .. }
+        | Fault::KeepLearner { .. }
         | Fault::Prioritize { .. } => None,
     }
 }
@@ -126,6 +136,7 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
         Fault::BlackHole { member, .. } if env.network.black_hole(member, 0).is_some() => return false,
         Fault::Memory { member, .. } if env.machines[member].memory != Memory::default() => return false,
         Fault::Uplink { member, .. } if env.network.has_thin_uplink(member) => return false,
+        Fault::LagMembers { .. } | Fault::KeepLearner { .. } if env.setup.admins() == 0 => return false,
         Fault::Kill { member, down } => env.kill(now, member, down, CrashKind::Process),
         Fault::Upgrade { member, level, down } => return install(env, oracles, now, member, FeatureLevel(level), down),
         Fault::Power { member, down } => env.kill(now, member, down, CrashKind::Power),
@@ -204,6 +215,7 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
         Fault::Restore { .. } => return oracles.has_backup || oracles.backup_source(env).is_some(),
         Fault::HugeEntries { span } => env.huge_entries_until = now + span,
         Fault::SlowCompaction { span } => env.compactions_wait_until = now + span,
+        Fault::KeepLearner { span } => env.learner_stays_until = env.learner_stays_until.max(now + span),
         Fault::Bloat { member, room } => env.machines[member].backends.bloat(room),
         Fault::BlackHole { member, span } => {
             (0..env.machines.len()).for_each(|to| env.network.set_black_hole(member, to, Some(PACKET_BYTES_MAX)));
@@ -234,6 +246,9 @@ fn act(env: &mut Env, oracles: &mut Oracles, now: Nanos, fault: Fault) -> bool {
         Fault::DisruptLeaders { .. }
         | Fault::IsolateLeaders { .. }
         | Fault::DisruptTransitions { .. }
+        | Fault::LossyRequests { .. }
+        | Fault::StallHandovers { .. }
+        | Fault::LagMembers { .. }
         | Fault::Straggler { .. }
         | Fault::Outage { .. } => {}
         Fault::Transfer { member } => {

@@ -77,7 +77,7 @@ impl FormerMember {
                 run(process, local, &mut actions).map_err(|error| Oracle::Recovery.violation(error.to_string()))?;
                 check_former_member(member, process, *last)?;
                 for frame in actions.frames {
-                    send_frame(env, oracles, late_frames, now, member, frame)?;
+                    send_frame(env, oracles, (&mut *late_frames, None), now, member, frame)?;
                 }
                 if actions.is_other_cluster {
                     return replace_former_data(env, now, member);

@@ -4,6 +4,7 @@ use quorate_member::driver::Frame;
 
 use super::effects::observe_frame;
 use super::late_frames::LateFrames;
+use super::lossy_requests::LossyRequests;
 use crate::devices::name::Name;
 use crate::devices::time::Nanos;
 use crate::devices::trace::Kind;
@@ -17,7 +18,7 @@ use crate::oracles::{Oracles, Verdict};
 pub(crate) fn send_frame(
     env: &mut Env,
     oracles: &mut Oracles,
-    late_frames: &mut LateFrames,
+    (late_frames, lossy_requests): (&mut LateFrames, Option<&mut LossyRequests>),
     now: Nanos,
     from: usize,
     frame: Frame,
@@ -27,20 +28,21 @@ pub(crate) fn send_frame(
     oracles.observe_frame_sent(env, now, from, receiver, &summary)?;
     let (Some(sender), Some(to)) = (env.machines[from].id, env.machine_of(receiver)) else { return Ok(()) };
     let copies = env.transmit(now, (from, to), &frame).into_iter().flatten();
-    let arrives = copies.clone().filter_map(|(_, sent)| sent.first).min();
-    let bytes = frame.bytes;
-    let logs = env.trace.has_log();
-    let text = if logs { describe(&bytes) } else { String::new() };
-    env.trace.event(now, Kind::Network, from, arrives.unwrap_or(0), &bytes, || {
-        format!("-> {to} {} {text}", if arrives.is_some() { "sent" } else { "lost" }, to = Name(to))
-    });
-    env.recorder.note_frame(now, || TimelineEvent::Frame { from, to, arrives, text: describe_briefly(&bytes) });
     let epoch = env.machines[from].epoch;
     let clock = oracles.reads.as_ref().map(|reads| reads.clock(now, from)).unwrap_or_default();
+    let frame = FrameInFlight { at: now, queue: 0, from, to, epoch, sender, receiver, bytes: frame.bytes, clock };
+    let arrives = copies.clone().filter_map(|(_, sent)| sent.first).min();
+    let passes = lossy_requests.zip(arrives).is_none_or(|(it, at)| it.passes_frame(env, &frame, at, &summary));
+    let (arrives, bytes) = (arrives.filter(|_| passes), &frame.bytes);
+    let logs = env.trace.has_log();
+    let text = if logs { describe(bytes) } else { String::new() };
+    env.trace.event(now, Kind::Network, from, arrives.unwrap_or(0), bytes, || {
+        format!("-> {to} {} {text}", if arrives.is_some() { "sent" } else { "lost" }, to = Name(to))
+    });
+    env.recorder.note_frame(now, || TimelineEvent::Frame { from, to, arrives, text: describe_briefly(bytes) });
     env.totals.frames += 1;
-    let frame = FrameInFlight { at: now, queue: 0, from, to, epoch, sender, receiver, bytes, clock };
     late_frames.after_sending(env, now, (from, to), &summary, || frame.clone().into());
-    for (flow, sent) in copies {
+    for (flow, sent) in copies.filter(|_| passes) {
         observe_frame(env, now, (from, to), flow, sent);
         if let Some(at) = sent.second {
             carry(env, FrameInFlight { at, queue: queue::frame(from, to, 2 + flow.lane as usize), ..frame.clone() });

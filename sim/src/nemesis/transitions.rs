@@ -6,11 +6,11 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::raft::{Role, Status};
 use quorate_core::rng::Rng;
 
+use super::faults::strike_later;
 use super::remedies::{Remedies, Remedy};
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MICRO, MILLI, Nanos};
 use crate::env::Env;
-use crate::env::event::{Event, queue};
 use crate::env::situations::Situation;
 use crate::oracles::{Oracles, Verdict};
 use crate::plan::schedule::Fault;
@@ -118,9 +118,7 @@ impl Transitions {
     }
 }
 
-/// Schedules `fault`, and records it for the shrinker.
 fn strike(env: &mut Env, at: Nanos, fault: Fault) {
     env.situations.note(Situation::DisruptedTransition);
-    env.recorder.record_fault(at, fault);
-    env.events.push(at, queue::NEMESIS, Event::LaterFault(fault));
+    strike_later(env, at, fault);
 }

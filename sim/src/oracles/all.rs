@@ -28,6 +28,7 @@ use super::repeated_snapshots::RepeatedSnapshots;
 use super::replication::Replication;
 use super::rest::Rest;
 use super::restart::Restarts;
+use super::retries::Retries;
 use super::rules::Rules;
 use super::space::Space;
 use super::stall::Stalls;
@@ -73,6 +74,7 @@ pub(crate) struct Oracles {
     pub(crate) repeated_snapshots: RepeatedSnapshots,
     pub(crate) rest: Rest,
     pub(crate) restarts: Restarts,
+    pub(super) retries: Retries,
     pub(crate) rules: Rules,
     pub(crate) space: Space,
     pub(crate) stalls: Stalls,
@@ -117,6 +119,7 @@ impl Oracles {
             repeated_snapshots: RepeatedSnapshots::default(),
             rest: Rest::default(),
             restarts: Restarts::default(),
+            retries: Retries::default(),
             rules: Rules::default(),
             space: Space::new(policies.quota_bytes),
             stalls: Stalls::default(),

@@ -10,6 +10,7 @@
 //!   the quota. That state must not be stale. On a small disk, `space.rs` decides about the other refusals.
 //! - Members compute the same hash for the same history.
 
+mod streams;
 mod window;
 
 use std::collections::BTreeMap;
@@ -51,6 +52,8 @@ struct Call {
     session_losses: u64,
     /// The disk of its member may have lacked space for it.
     is_disk_short: bool,
+    /// The last entry that its member had applied at the latest chunk, if the reply has several.
+    streamed_at: Option<LogIndex>,
 }
 
 /// The state of the member at which a request arrives.
@@ -205,6 +208,7 @@ impl Audit {
                 is_session_expired: false,
                 session_losses: 0,
                 is_disk_short: false,
+                streamed_at: None,
             };
             self.calls.insert((client, call), call_state);
         }
@@ -251,11 +255,15 @@ impl Audit {
         let Some(call) = self.calls.remove(&(client, number)) else { return Ok(()) };
         let Some(arrival) = call.arrival else { return Ok(()) };
         let window = Window { reference, call: &call, arrival, applied };
-        let verdict = match answer {
-            Ok(bytes) => window.check_answer(bytes).and_then(|()| self.check_hash(&call, member, bytes)),
-            Err(status) => window.check_denial(status),
+        let verdict = if let Some(since) = call.streamed_at {
+            window.check_stream_end(since, answer)
+        } else {
+            let verdict = match answer {
+                Ok(bytes) => window.check_answer(bytes).and_then(|()| self.check_hash(&call, member, bytes)),
+                Err(status) => window.check_denial(status),
+            };
+            verdict.and_then(|()| self.check_session(&window, member, time, answer))
         };
-        let verdict = verdict.and_then(|()| self.check_session(&window, member, time, answer));
         // Whether a refusal was justified depends on the simulator's model of the quota and the disks.
         let class = if verdict.is_ok() { Class::Suspicion } else { Class::Contradiction };
         verdict.and_then(|()| self.check_space(&window, answer)).map_err(|what| {

@@ -87,7 +87,7 @@ impl Oracles {
     }
 
     /// Describes how the Raft configuration or the running members still differ from the member records.
-    fn unfinished_membership_change(&self, env: &Env) -> Option<String> {
+    pub(super) fn unfinished_membership_change(&self, env: &Env) -> Option<String> {
         env.setup.churn?;
         let leader = env.leader()?;
         let config = &env.machines[leader].process.as_ref()?.replica().raft().status().config;
@@ -131,9 +131,15 @@ impl Oracles {
         unaware.map(|machine| format!("{machine} was removed and still runs", machine = Name(machine)))
     }
 
+    /// Describes a rebuild that has not finished, or a CORRUPT alarm. A majority was always correct, so each such alarm must be
+    /// cleared eventually.
+    pub(crate) fn unfinished_exclusion(&self, env: &Env) -> Option<String> {
+        self.unfinished_rebuild(env).or_else(|| active_alarm(env, |alarm| alarm.kind == AlarmKind::Corrupt))
+    }
+
     /// Describes a member whose state is still damaged, or an exclusion that has not finished. Removed members do not
     /// count, because they may never learn of their removal.
-    pub(crate) fn unfinished_exclusion(&self, env: &Env) -> Option<String> {
+    pub(super) fn unfinished_rebuild(&self, env: &Env) -> Option<String> {
         let is_member = |member: &usize| env.machines[*member].id.is_some_and(|id| !self.membership.is_removed(id));
         if let Some(member) = (0..env.machines.len()).find(|member| env.is_diverged(*member) && is_member(member)) {
             return Some(format!("the state of {member} has diverged", member = Name(member)));
@@ -146,11 +152,7 @@ impl Oracles {
         if let Some(member) = (0..env.machines.len()).find(is_lost) {
             return Some(format!("{member} has lost its state", member = Name(member)));
         }
-        let leader = env.machines[env.leader()?].process.as_ref()?;
-        // A majority was always correct, so every exclusion or CORRUPT alarm must be cleared eventually.
-        let is_owed = |alarm: &Alarm| alarm.excluded().is_some() || alarm.kind == AlarmKind::Corrupt;
-        let alarm = leader.published().view.alarms().find(is_owed)?;
-        Some(format!("the alarm {alarm:?} is still active"))
+        active_alarm(env, |alarm| alarm.excluded().is_some())
     }
 
     /// Describes a member that is not ready, or that another member lists with an outdated name or client URL.
@@ -169,8 +171,14 @@ impl Oracles {
     }
 }
 
+/// Describes an alarm in the leader's state that `is_meant`.
+fn active_alarm(env: &Env, is_meant: impl Fn(&Alarm) -> bool) -> Option<String> {
+    let alarm = env.machines[env.leader()?].process.as_ref()?.published().view.alarms().find(is_meant)?;
+    Some(format!("the alarm {alarm:?} is still active"))
+}
+
 /// Describes the feature level if it is not the highest that all members support.
-fn unfinished_level_raise(env: &Env) -> Option<String> {
+pub(super) fn unfinished_level_raise(env: &Env) -> Option<String> {
     let process = env.machines[env.leader()?].process.as_ref()?;
     let config = &process.replica().raft().status().config;
     // A member without a machine has not advertised a level.

@@ -287,6 +287,8 @@ oracles! {
         "oracles/restore.rs",
         "simulation/lost_cluster.rs",
     ],
+    /// A healed cluster finishes the steps that its members have begun by themselves, without a write or a restart.
+    Retries = "retries" in ["oracles/retries.rs"],
 }
 
 impl Oracle {

@@ -141,6 +141,14 @@ impl Oracles {
         ))
     }
 
+    /// Checks that a member may send a chunk of a range, which is not the last one.
+    pub(crate) fn check_chunk(&mut self, env: &Env, now: Nanos, member: usize, call: CallId) -> Verdict {
+        let machine = &env.machines[member];
+        let (Some(reference), Some(process)) = (&self.reference, &machine.process) else { return Ok(()) };
+        let state = (member, process.published().applied, machine.clock.read(now));
+        self.suspicions.tolerate(self.audit.check_chunk(reference, (call.client, call.call), state))
+    }
+
     /// Records the tokens that a member has looked up for watch streams, and checks the watches that it allowed or
     /// refused, and the events that it sent.
     pub(crate) fn record_watch_decisions(

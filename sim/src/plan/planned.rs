@@ -20,6 +20,8 @@ use crate::devices::time::Nanos;
 const FACTOR: Between = Between(1, 10_000);
 /// A rate of up to 100%, in parts per million.
 const PPM: Between = Between(0, 1_000_000);
+/// A share in percent.
+const PERCENT: Between = Between(0, 100);
 /// The revisions that a restore skips. A run can have many of the largest jumps without an overflow.
 const JUMP: Between = Between(0, 1 << 50);
 /// The memory of a member.
@@ -236,6 +238,11 @@ faults! {
         => "{} can send {bandwidth} bytes/s", Name(member);
     /// Drops the member's large packets, as a wrong MTU does.
     "black-hole" BlackHole { member: Member, span: Time = "3s" } => "The links from {} drop large packets", Name(member);
+    /// Hits this share of the requests and answers that members and tools exchange about a topic. A late message takes up to
+    /// `delay`, or arrives just after the next change of leader or membership.
+    "lossy-requests" LossyRequests {
+        topic: Word = "all", fate: Word = "drop", percent: PERCENT = "50", delay_max as "delay": Time = "1s", span: Time = "3s"
+    } => "{percent}% of the requests and answers with the topic {topic} meet the fate {fate}";
 
     // Leadership and membership
 
@@ -256,6 +263,12 @@ faults! {
     "isolate-leaders" IsolateLeaders { after: Time = "500ms", span: Time = "5s" } => "Each new leader is cut off";
     /// Kills or cuts off members just as they join, hand over, rebuild or receive a snapshot.
     "disrupt-transitions" DisruptTransitions { span: Time = "5s" } => "Members get faults as they join or load a snapshot";
+    /// Makes the leader, and each new one, begin a handover that never finishes, so that it refuses proposals for a while.
+    "stall-handovers" StallHandovers { span: Time = "3s" } => "Handovers stall";
+    /// Cuts off or kills a member just before the membership changes. The leader often fails when that member returns.
+    "lag-members" LagMembers { span: Time = "5s" } => "Members miss changes of the membership";
+    /// Makes the administrators add a learner, and neither promote nor remove it.
+    "keep-learner" KeepLearner { span: Time = "5s" } => "A learner is added and stays a learner";
 
     // Backups and restores
     /// Saves a backup from the member, for a later `restore`. Skipped unless the member serves clients.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use super::planned::{FAULTS, FaultRow};
-use super::schedule::{Ailment, FlagEdit, Impairment, Mishap, Standing, Storage, Users};
+use super::schedule::{Ailment, Fate, FlagEdit, Impairment, Mishap, Standing, Storage, Topic, Users};
 use super::swarm::settings::{SETTINGS, Setting};
 use super::swarm::{Choices, Setup};
 
@@ -75,6 +75,8 @@ fn tables() -> String {
         ("condition", Storage::WORDS),
         ("users", Users::WORDS),
         ("mishap", Mishap::WORDS),
+        ("topic", Topic::WORDS),
+        ("fate", Fate::WORDS),
     ] {
         text += &format!("| `{field}` | {} |\n", words.join(", "));
     }

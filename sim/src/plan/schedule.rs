@@ -98,6 +98,56 @@ words! {
     Forced "forced"
 }
 
+words! {
+    /// The kind of the requests and answers that [`Fault::LossyRequests`] hits.
+    pub Topic:
+    /// All of the kinds below.
+    All "all",
+    /// A member's name and URLs.
+    Publication "publication",
+    /// Raising and clearing alarms, and reports of damage.
+    Alarms "alarms",
+    /// Requests for a feature level.
+    Level "level",
+    /// State hashes.
+    Hashes "hashes",
+    /// Chunks of snapshots, and their acknowledgements.
+    Snapshots "snapshots",
+    /// Reports about disks, memory and history.
+    Space "space",
+    /// The messages that lead to a handover, or complete one.
+    Handovers "handovers",
+    /// The archive's replicated settings.
+    Archive "archive",
+    /// The calls of the restore command, and the members' own steps of a restore.
+    Restore "restore",
+    /// The calls of administrators, and the messages with which members join and leave.
+    Membership "membership",
+    /// The calls of the operator, who manages users, quotas and alarms.
+    Operator "operator",
+    /// Other forwarded proposals, and offers.
+    Writes "writes",
+    /// Read indexes and polls.
+    Reads "reads",
+    /// Keep-alives and queries for a TTL.
+    Leases "leases",
+    /// Votes and pre-votes.
+    Votes "votes"
+}
+
+words! {
+    /// What [`Fault::LossyRequests`] does to a request or an answer.
+    pub Fate:
+    /// The message is lost.
+    Drop "drop",
+    /// The message is lost, and its connection breaks.
+    Refuse "refuse",
+    /// The message arrives again later. A tool loses the answer instead, and may repeat its call.
+    Duplicate "duplicate",
+    /// The message arrives late.
+    Delay "delay"
+}
+
 /// A fault to inject. Members are numbered from 0, so member 0 is printed as `m1`. Durations are in nanoseconds. A fault with a `span` or `down`
 /// field ends automatically after that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -454,6 +504,34 @@ pub enum Fault {
         /// The mishap follows this many calls, or the first call that commits.
         calls: u64,
     },
+    /// Requests of members and tools, or the answers to them, fail, repeat or arrive late.
+    LossyRequests {
+        /// The kind of the affected messages.
+        topic: Topic,
+        /// What happens to them.
+        fate: Fate,
+        /// The share of those messages that is hit.
+        percent: u64,
+        /// The maximum delay. A third of the late messages wait for the next change of leader or membership instead.
+        delay_max: Nanos,
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// The leader, and each new one, begins a handover that never finishes. It refuses its own proposals meanwhile.
+    StallHandovers {
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// Members miss changes of the membership, and often return just as the leader fails.
+    LagMembers {
+        /// The duration of the fault.
+        span: Nanos,
+    },
+    /// The administrators add a learner, and neither promote nor remove it.
+    KeepLearner {
+        /// The duration of the fault.
+        span: Nanos,
+    },
 }
 
 impl Fault {
@@ -483,6 +561,10 @@ impl Fault {
                 | Self::RemoveMember { .. }
                 | Self::Backup { .. }
                 | Self::Restore { .. }
+                | Self::LossyRequests { .. }
+                | Self::StallHandovers { .. }
+                | Self::LagMembers { .. }
+                | Self::KeepLearner { .. }
         )
     }
 
@@ -528,6 +610,10 @@ impl Fault {
             | Self::Throttle { span, .. }
             | Self::DisruptLeaders { span, .. }
             | Self::DisruptTransitions { span }
+            | Self::LossyRequests { span, .. }
+            | Self::StallHandovers { span }
+            | Self::LagMembers { span }
+            | Self::KeepLearner { span }
             | Self::IsolateLeaders { span, .. } => span,
             Self::DiskError { .. }
             | Self::CrashPoint { .. }

@@ -24,6 +24,7 @@ mod draw;
 mod failover;
 mod faults;
 mod histories;
+mod membership;
 mod migration;
 mod no_fsync;
 mod pace;
@@ -31,6 +32,7 @@ mod parts;
 pub(crate) mod policies;
 pub(crate) mod proxy;
 mod reader;
+mod requests;
 pub(crate) mod restores;
 pub(super) mod settings;
 pub(crate) mod small_disks;
@@ -139,6 +141,8 @@ pub(crate) struct Classes {
     pub state_bit_rot: bool,
     pub lose_state: bool,
     pub straggler: bool,
+    pub lossy_requests: bool,
+    pub lag_members: bool,
 }
 
 /// Settings of the members that decide how often rare paths are taken. (FoundationDB: knobs)

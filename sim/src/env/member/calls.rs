@@ -103,6 +103,11 @@ impl ResumedCall {
         matches!(self.next, Next::Answer(_, _, Ok(Response::Readable)))
     }
 
+    /// Whether a call that is [streaming](CallProgress::Streaming) has sent a chunk, instead of waiting for memory.
+    pub(crate) fn has_sent_chunk(&self) -> bool {
+        matches!(self.next, Next::Step(_, Step::Reply))
+    }
+
     /// Returns the term in which the reply was built, if the call has a reply that is waiting for memory.
     pub(crate) fn built_in(&self) -> Option<Term> {
         if let Next::Share(waiter) = &self.next { waiter.built_in() } else { None }

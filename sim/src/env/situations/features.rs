@@ -5,7 +5,7 @@
 //! - Runs with a quota or small disks have no lock contenders, Kubernetes controllers or outages.
 //! - Runs with membership changes have no outages, and runs with small disks never reach the quota.
 //! - A member with limited memory treats no revision as large, so no watcher is canceled for the size of a revision.
-//! - Runs with users have no outages or range streams.
+//! - Runs with users have no outages.
 //! - Runs that await a restore have no small quota, because the backup of the lost cluster might exceed it.
 //! - The faults leave a majority of correct states, so only operators raise the CORRUPT alarm that blocks writes.
 //! - A state diverges only because an entry is applied incorrectly.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::etcdserverpb as pb;
+use quorate_core::auth::Author;
 use quorate_core::error::Error;
 use quorate_core::replica::io::Request;
 use quorate_member::service::ServerState;
@@ -17,13 +18,15 @@ pub(super) struct StreamedRange {
     stream: Option<RangeStream>,
     /// The call has sent [`Request::TryReadIndex`].
     is_trying: bool,
+    /// The caller, who is identified only once.
+    author: Option<Author>,
     /// The chunks so far. Encoded messages that follow each other are one message.
     joined: Vec<u8>,
 }
 
 impl StreamedRange {
     pub(super) fn new(request: pb::RangeRequest) -> Self {
-        Self { request, stream: None, is_trying: false, joined: Vec::new() }
+        Self { request, stream: None, is_trying: false, author: None, joined: Vec::new() }
     }
 }
 
@@ -47,7 +50,9 @@ impl AnyCall for StreamedRange {
     }
 
     fn read_part(&mut self, state: &ServerState<'_>, author: &AuthorLookup<'_>) -> Result<bool, Status> {
-        let chunk = match self.stream.as_mut().expect("it has started").next(&author()?, state) {
+        let author = self.author.take().map_or_else(author, Ok)?;
+        let author = self.author.insert(author);
+        let chunk = match self.stream.as_mut().expect("it has started").next(author, state) {
             // A compaction may overtake the reader. That is no refusal of the range that it asked for.
             Err(status)
                 if !self.joined.is_empty() && status == Error::Compacted { oldest: state.view.compacted() }.into() =>

@@ -140,6 +140,9 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, churn: Option<&Churn>) -> Classe
         isolate_leaders: stream(seed, Stream::Schedule, 1_001).chance(1, 6),
         disrupt_transitions: stream(seed, Stream::Schedule, 1_002).chance(1, if churn.is_some() { 2 } else { 3 }),
         straggler: stream(seed, Stream::Schedule, 1_000).chance(3, 5),
+        lossy_requests: stream(seed, Stream::Schedule, 1_010).chance(2, 3),
+        // The class has an effect only if the membership changes.
+        lag_members: true,
     }
 }
 

@@ -32,6 +32,9 @@ impl Setup {
         let is_drawn = stream(seed, Stream::Setup, STREAM).chance(1, STEADY_ONE_IN) && !choices.skips_fsync;
         let is_steady = choices.duration.is_some() || is_drawn;
         let mut setup = if is_steady { steady } else { steady.shortened() };
+        if !is_steady && choices.faults.is_none() && !choices.skips_fsync {
+            setup.draw_focus(setup.keeps_fault());
+        }
         if choices.has_small_disks && choices.faults.is_none_or(|faults| faults.disk_full) {
             setup.schedule_disk_pressure(choices.faults.unwrap_or_else(Classes::all));
         }

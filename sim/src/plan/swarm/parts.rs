@@ -30,6 +30,7 @@ pub(in crate::plan) enum Part {
     PrefixQuotas,
     SharedLogins,
     AwaitRestore,
+    StrictChanges,
 }
 
 impl Part {
@@ -41,7 +42,7 @@ impl Part {
     /// Names the settings that exclude this part.
     pub(super) fn obstacles(self) -> &'static str {
         match self {
-            Self::Admins => "late-start, fsync=off or mode=migration",
+            Self::Admins | Self::StrictChanges => "late-start, fsync=off or mode=migration",
             Self::LateStart => "admins, fewer than 3 members, fsync=off or mode=migration",
             Self::FormerData => "late-start=off, admins, fewer than 3 members, fsync=off or mode=migration",
             Self::AwaitRestore => "quota-bytes, fsync=off or mode=migration",
@@ -62,6 +63,7 @@ impl Setup {
     pub(super) fn has(&self, part: Part) -> bool {
         match part {
             Part::Admins => self.churn.is_some() && !self.is_migration(),
+            Part::StrictChanges => self.has(Part::Admins) && self.churn.is_some_and(|churn| churn.strict),
             Part::LateStart => self.late_start.is_some(),
             Part::FormerData => self.has_former_data,
             Part::Auth => self.policies.auth,
@@ -88,7 +90,7 @@ impl Setup {
         let is_ordinary = self.mode == Mode::Ordinary;
         match part {
             Part::Drills => true,
-            Part::Admins | Part::V2Clients | Part::FailoverClients => is_ordinary,
+            Part::Admins | Part::StrictChanges | Part::V2Clients | Part::FailoverClients => is_ordinary,
             Part::QuietClients | Part::PrefixQuotas | Part::SharedLogins | Part::AwaitRestore => is_ordinary,
             Part::LateStart | Part::FormerData => is_ordinary && self.members >= 3,
             Part::Quota => is_ordinary && self.small_disks.is_none(),
@@ -111,6 +113,10 @@ impl Setup {
             Part::Admins => {
                 self.churn = is_on.then(|| draw::churn_of(rng, self.members));
                 self.fit_clocks();
+            }
+            Part::StrictChanges => {
+                self.switch(Part::Admins, true);
+                self.churn.iter_mut().for_each(|churn| churn.strict = is_on);
             }
             Part::LateStart => (self.late_start, self.has_former_data) = (is_on.then_some(SECOND), false),
             Part::FormerData => {

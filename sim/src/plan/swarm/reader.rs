@@ -271,6 +271,7 @@ impl<'a> Reader<'a> {
             match it.fault {
                 Fault::Bucket { .. } | Fault::LoseObject { .. } => &[(Part::Archive, true)],
                 Fault::RestartProxy { .. } | Fault::BreakProxy { .. } => &[(Part::Proxy, true)],
+                Fault::LagMembers { .. } | Fault::KeepLearner { .. } => &[(Part::Admins, true)],
                 // The probe that checks the other members' progress can neither log in nor free space.
                 Fault::Straggler { .. } | Fault::Outage { .. } => {
                     &[(Part::Admins, false), (Part::Auth, false), (Part::Quota, false)]

@@ -151,6 +151,7 @@ pub(in crate::plan) const SETTINGS: &[Setting] = &[
     span("admin-pause", PAUSE, place!(churn?.pause), "The mean pause of an administrator.").of(Part::Admins).fixed_in_migration(),
     number("machines", 2..=MACHINES_MAX as u64, place!(churn?.machines), "The number of machines, including those for added members.")
         .of(Part::Admins).fixed_in_migration(),
+    switch("strict-changes", Part::StrictChanges, "Members refuse the administrators' changes that risk the quorum."),
     switch("lease-bursts", Part::LeaseBursts, "Many leases expire at the same time."),
     switch("v2-clients", Part::V2Clients, "Some clients use the v2 API."),
     switch("failover-clients", Part::FailoverClients, "Some clients choose their member with the failover policy of `quoratectl`."),

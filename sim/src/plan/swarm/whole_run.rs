@@ -2,7 +2,7 @@
 
 use quorate_core::rng::Rng;
 
-use super::{Setup, Stream, pick, stream};
+use super::{Setup, Stream, membership, pick, requests, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::draw::{below, one_of};
 use crate::plan::schedule::{Ailment, Fault, Storage};
@@ -45,6 +45,8 @@ pub(super) fn draw(setup: &Setup) -> Vec<(Nanos, Fault)> {
     if stream(setup.seed, Stream::Extremes, 10).chance(1, 4) {
         faults.push((0, Fault::HugeEntries { span: setup.calm_from() }));
     }
+    faults.extend(requests::draw(setup));
+    faults.extend(membership::draw(setup));
     faults.retain(|(_, fault)| setup.lack_for(*fault).is_none());
     faults.sort_by_key(|(at, _)| *at);
     faults

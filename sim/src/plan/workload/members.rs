@@ -80,13 +80,14 @@ impl Admin {
     }
 
     /// Draws the next request. `free`: machines without a member. `removable`: members that can be removed without
-    /// risk. If an exclusion alarm is on (`alarmed`), it often removes a member.
-    pub(crate) fn next(&mut self, free: &[usize], removable: &[NodeId], alarmed: bool) -> Task {
+    /// risk. The learner `kept` is not promoted. If an exclusion alarm is on (`alarmed`), it often removes a member.
+    pub(crate) fn next(&mut self, free: &[usize], removable: &[NodeId], kept: Option<NodeId>, alarmed: bool) -> Task {
         if let Some(id) = self.removing {
             return if self.rng.chance(1, 3) { Task::List(true) } else { Task::Remove(id) };
         }
         let members = self.known.len();
-        let has_learner = self.known.iter().any(|member| member.is_learner);
+        let is_free = |member: &pb::Member| Some(NodeId(member.id)) != kept;
+        let has_learner = self.known.iter().any(|member| member.is_learner && is_free(member));
         let draw = match members {
             0 => 0,
             _ if alarmed && self.rng.chance(1, 2) => 99,
@@ -98,14 +99,14 @@ impl Admin {
         match draw {
             0..25 => Task::List(self.rng.chance(2, 3)),
             25..50 => match self.pick(free) {
-                Some(machine) => Task::Add { machine, learner: self.rng.chance(4, 5) },
+                Some(machine) => Task::Add { machine, learner: self.rng.chance(if kept.is_some() { 2 } else { 4 }, 5) },
                 None => Task::List(true),
             },
             50..68 => {
-                let learners: Vec<NodeId> = self.ids(|member| member.is_learner);
+                let learners: Vec<NodeId> = self.ids(|member| member.is_learner && is_free(member));
                 let chosen = if self.rng.chance(7, 8) { self.pick(&learners) } else { None };
-                let anyone = self.ids(|_| true);
-                Task::Promote(chosen.or_else(|| self.pick(&anyone)).expect("there are members"))
+                let anyone = self.ids(is_free);
+                Task::Promote(chosen.or_else(|| self.pick(&anyone)).expect("there are voters"))
             }
             68..78 => {
                 let at = below(&mut self.rng, members);
