@@ -41,7 +41,14 @@ impl Situation {
             Self::ArchiveUpload | Self::ArchiveTakeover | Self::ArchiveRestore => setup.archive.is_some(),
             Self::FailoverDuringOutage => setup.has_failover_clients && has_fault(&["outage"]),
             Self::AbandonedAttempt | Self::UnrepeatedWrite => setup.has_failover_clients,
-            Self::Login => policies.auth,
+            Self::Login | Self::AuthorizedStream => policies.auth,
+            Self::LaggardAnswers | Self::LaggardCampaigns | Self::LaggardVotes | Self::LaggardSnapshot => {
+                has_fault(&["lag-members"])
+            }
+            Self::LearnerAfterElection | Self::LearnerAfterRestart | Self::LearnerSnapshot => {
+                has_fault(&["keep-learner"])
+            }
+            Self::LearnerAfterRaise => has_fault(&["keep-learner"]) && has_fault(&["upgrade"]),
             Self::QuotaAlarm => policies.quota_bytes.is_some(),
             Self::AutomaticCompaction => policies.auto_compaction.is_some(),
             Self::PrefixRefusal => policies.prefix_quotas,
@@ -68,6 +75,9 @@ mod tests {
     fn only_the_faults_and_parts_of_a_scenario_are_causes() {
         let text = "set auth=on\n1s partition member=leader\n2s add-member member=m4";
         let (setup, _) = Setup::from_text(None, 0, Choices::default(), text).unwrap();
-        assert_eq!(Situation::possible_in(&setup), [Situation::Addition, Situation::Login, Situation::Partition]);
+        assert_eq!(
+            Situation::possible_in(&setup),
+            [Situation::Addition, Situation::Login, Situation::AuthorizedStream, Situation::Partition]
+        );
     }
 }

@@ -115,9 +115,11 @@ impl Setup {
         self.wall_clocks.fill(0);
     }
 
-    /// Gives a realistic run the server's rules for changes of the membership.
-    pub(super) fn use_default_membership_rules(&mut self) {
-        self.churn = self.churn.map(|churn| Churn { strict: true, learners_max: 1, ..churn });
+    /// Gives a realistic run the server's rules for changes of the membership. With `keeps_strictness`, the file has
+    /// chosen whether changes are strict.
+    pub(super) fn use_default_membership_rules(&mut self, keeps_strictness: bool) {
+        self.churn =
+            self.churn.map(|churn| Churn { strict: churn.strict || !keeps_strictness, learners_max: 1, ..churn });
     }
 }
 

@@ -71,7 +71,7 @@ impl Reader<'_> {
     /// Leaves the membership to the file's own changes, unless the file asks for administrators.
     pub(super) fn fit_membership(&self, setup: &mut Setup) {
         if self.is_realistic() {
-            setup.use_default_membership_rules();
+            setup.use_default_membership_rules(self.is_set("strict-changes"));
         }
         let machines = self.needed_machines(setup.members).max(setup.members + 1);
         if let Some(churn) = setup.churn.as_mut().filter(|_| self.is_realistic() || self.changes_membership()) {
