@@ -30,6 +30,7 @@ ON_EVERY_ROUTE = [
         Step("ls after-fault", "1  after-fault"),
         Step("export after-fault --exact", r"(?s)\A(?P<export>.*yes.*keys.:1}})"),
         Step("import - --dest-prefix {id}-imported", "Done: 1 created", stdin="{export}"),
+        Step("mv {id}-imported {id}-moved", "Done: 1 moved"),
         Step("lease grant 600", r"lease (?P<lease>\w+) granted"),
         Step("lease timetolive {lease}", "remaining"),
         Step("lease keep-alive --once {lease}", "keepalived"),

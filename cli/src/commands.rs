@@ -16,6 +16,7 @@ mod edit;
 mod endpoint;
 mod export;
 mod fault;
+mod get_match;
 pub(crate) mod help;
 mod kubernetes;
 mod kv;

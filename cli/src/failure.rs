@@ -46,6 +46,8 @@ pub enum Kind {
     StillLocked,
     /// A conditional write may or may not be applied.
     UnknownOutcome,
+    /// A dry run has found differences, and the user has asked for an exit code.
+    Differs,
     /// Invalid arguments.
     BadArgs,
     /// An exit code with another meaning, such as that of the user's program.
@@ -115,6 +117,7 @@ impl Failure {
             Kind::Unmet => 10,
             Kind::StillLocked => 11,
             Kind::UnknownOutcome => 12,
+            Kind::Differs => 13,
             Kind::BadArgs => 128,
             Kind::Exit(code) => code,
         }

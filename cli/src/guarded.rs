@@ -1,4 +1,4 @@
-//! Writes that require their key to be unchanged, for `undo`, `import` and the conditions of `put`.
+//! Writes that require their key to be unchanged, for `undo`, `import`, `mv` and the conditions of `put`.
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -17,7 +17,7 @@ pub(crate) const RETRIES_MAX: u32 = 8;
 /// The size limit for the keys and values in one transaction. etcd accepts requests of up to 1.5 MiB by default.
 pub(crate) const TXN_BYTES: usize = 1 << 20;
 /// The most transactions in flight.
-const ROUND_TXNS_MAX: usize = 32;
+pub(crate) const ROUND_TXNS_MAX: usize = 32;
 
 /// Returns the number of keys for the next *round*: the transactions of `txn_keys` keys each that are sent at the same
 /// time. The caller also limits a round to [`TXN_BYTES`].

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
-use crate::commands::del_preview;
+use crate::commands::{del_preview, get_match};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
 use crate::key_range::prefix_range;
@@ -45,8 +45,10 @@ pub(super) const GET_FLAGS: &[Flag] = &[
 ];
 
 /// The flags of `get` outside a transaction.
-pub(super) const GET_COMMAND_FLAGS: &[Flag] =
-    &joined::<{ GET_FLAGS.len() + 4 }>(GET_FLAGS, &[DECODE, MANAGED_FIELDS, SKIP_HASH_CHECK, SNAPSHOT]);
+pub(super) const GET_COMMAND_FLAGS: &[Flag] = &joined::<{ GET_FLAGS.len() + 5 }>(
+    GET_FLAGS,
+    &[DECODE, get_match::FLAG, MANAGED_FIELDS, SKIP_HASH_CHECK, SNAPSHOT],
+);
 
 pub(super) const DEL_FLAGS: &[Flag] = &[
     Flag::bool("from-key", "delete all keys greater than or equal to the given key"),
@@ -107,7 +109,9 @@ pub(super) async fn get(context: &Context) -> Result<()> {
         args.bool(DECODE.name) && printer.format == Format::Json && context.program.tool == Tool::Quoratectl;
     let decoder = if wants_text { Decoder::of_all_values(context) } else { Decoder::new(context)? };
     let has_values = !request.keys_only;
-    let mut response = if snapshot_keys::is_wanted(args)? {
+    let mut response = if args.is_given(get_match::FLAG.name) {
+        get_match::search(context, &request).await?
+    } else if snapshot_keys::is_wanted(args)? {
         Snapshot::range(args, &request)?
     } else if args.bool("stream") {
         context.client()?.range_in_pieces(request).await?

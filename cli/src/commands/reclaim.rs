@@ -1,5 +1,9 @@
 //! `reclaim`: frees the space of deleted keys and old revisions, and waits until the cluster accepts all writes again.
 //!
+//! It compacts the store, defragments any voters that run etcd, and clears the NOSPACE alarm. It then writes and deletes a
+//! key and compacts again, because deleted keys stay until a compaction at a later revision. Finally, it waits until every
+//! voter accepts a lease and a large put.
+//!
 //! The command keeps no state, and each step is safe to repeat, so an interrupted command can simply run again.
 
 mod connection;

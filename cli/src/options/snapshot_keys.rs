@@ -124,25 +124,38 @@ impl Snapshot {
             return Err(Failure::error(Error::EmptyKey));
         }
         let snapshot = Self::open(args, (request.key.clone(), request.range_end.clone()), request.revision)?;
-        let is_within = |revision, min, max| revision >= min && (max == 0 || revision <= max);
-        let matching = snapshot.puts.iter().filter(|(_, put)| {
-            !request.count_only
-                && is_within(put.mod_revision, request.min_mod_revision, request.max_mod_revision)
-                && is_within(put.create_revision, request.min_create_revision, request.max_create_revision)
-        });
+        let is_wanted =
+            |put: &Put| !request.count_only && is_within_bounds(request, put.create_revision, put.mod_revision);
+        let matching = snapshot.puts.iter().filter(|(_, put)| is_wanted(put));
         let target = request.sort_target();
         let kvs = matching.map(|(key, _)| snapshot.read(key, target == SortTarget::Value));
         let mut kvs = kvs.collect::<Result<Vec<_>>>()?;
-        let is_descending = request.sort_order() == SortOrder::Descend;
-        kvs.sort_by(|a, b| if is_descending { compare(target, b, a) } else { compare(target, a, b) });
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let more = sort_and_limit(request, &mut kvs);
         Ok(RangeResponse {
             header: Some(ResponseHeader { revision: snapshot.revision, ..Default::default() }),
-            more: kvs.len() > limit,
-            kvs: kvs.iter().take(limit).map(|kv| snapshot.read(&kv.key, !request.keys_only)).collect::<Result<_>>()?,
+            more,
+            kvs: kvs.iter().map(|kv| snapshot.read(&kv.key, !request.keys_only)).collect::<Result<_>>()?,
             count: snapshot.puts.len() as i64,
         })
     }
+}
+
+/// Whether a key with these revisions passes the filters of `request`.
+pub(crate) fn is_within_bounds(request: &RangeRequest, create_revision: i64, mod_revision: i64) -> bool {
+    let is_within = |revision, min, max| revision >= min && (max == 0 || revision <= max);
+    is_within(mod_revision, request.min_mod_revision, request.max_mod_revision)
+        && is_within(create_revision, request.min_create_revision, request.max_create_revision)
+}
+
+/// Applies the order and the limit of `request`, as a server does. Returns whether the limit has removed any keys.
+pub(crate) fn sort_and_limit(request: &RangeRequest, kvs: &mut Vec<KeyValue>) -> bool {
+    let target = request.sort_target();
+    let is_descending = request.sort_order() == SortOrder::Descend;
+    kvs.sort_by(|a, b| if is_descending { compare(target, b, a) } else { compare(target, a, b) });
+    let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+    let has_more = kvs.len() > limit;
+    kvs.truncate(limit);
+    has_more
 }
 
 fn compare(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {

@@ -1,16 +1,22 @@
 //! Tests `ls`, `--decode` and `--snapshot`, on Quorate and on etcd.
 
 mod channels;
+mod files;
+mod moves;
 mod rounds;
 mod transfer;
+mod trees;
 
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
+use self::files::*;
+use self::moves::*;
 use self::rounds::*;
 use self::transfer::*;
+use self::trees::*;
 use super::command::{Going, OnTerminal, quoratectl};
 use super::undo::{Shell, on_both, on_etcd, on_quorate};
 
@@ -24,6 +30,11 @@ on_both! {
     a_scan_survives_a_jump_in_the_size_of_values [];
     the_largest_value_that_put_accepts_can_be_imported ["--max-request-bytes=20000"];
     leases_are_kept_granted_or_dropped [];
+    a_configuration_is_deployed_checked_promoted_and_rolled_back [];
+    a_change_is_atomic_if_it_fits_and_otherwise_says_so ["--max-txn-ops=8"];
+    any_directory_survives_an_import_and_an_export [];
+    keys_move_with_their_values_and_leases [];
+    values_are_searched [];
     concurrent_transactions_of_an_import_spare_existing_keys [];
     concurrent_transactions_of_an_undo_spare_later_changes ["--max-txn-ops=4"];
     imports_fit_the_limits_and_the_permissions ["--max-txn-ops=2", "--max-request-bytes=20000"];
@@ -57,6 +68,23 @@ fn levels_are_listed_with_their_counts(shell: Shell) {
     assert_eq!(shell.ok("del a/ --prefix; ls a/ --rev=4"), level);
     shell.fails("ls a b", 128, "at most one prefix");
     shell.fails("ls --rev=-1", 128, "negative");
+}
+
+fn values_are_searched(shell: Shell) {
+    let value =
+        |number: u32| if number % 100 == 7 { format!("postgres://{}@old-db", 999 - number) } else { "x".into() };
+    fill(shell, (0..300).map(|number| (format!("a/{number:03}"), value(number))));
+    let others: [(&str, &[u8]); 3] = [("a/binary", b"\xff\0old-db"), ("a/old-db", b"new"), ("b", b"postgres://old-db")];
+    fill(shell, others);
+    let search = "get a/ --prefix --match=postgres://.*old-db";
+    assert_eq!(shell.ok(&format!("{search} --keys-only")), "a/007\n\na/107\n\na/207\n\n");
+    assert_eq!(shell.ok(&format!("{search} --sort-by=VALUE --limit=1")), "a/207\npostgres://792@old-db\n");
+    assert!(shell.ok("get a/ --prefix --match=old-db --count-only -w fields").contains("\"Count\" : 4\n"));
+    assert_eq!(shell.ok("get a/ --prefix --match=(?-u)^\\xff --keys-only"), "a/binary\n\n");
+    assert_eq!(shell.ok("get a/ --prefix --match=old-db --min-mod-rev=5 --keys-only"), "a/binary\n\n");
+    assert_eq!(shell.ok("del b; get b --match=old-db"), "");
+    assert_eq!(shell.ok("get b --match=old-db --rev=5 --print-value-only"), "postgres://old-db\n");
+    shell.fails("get a --match=(", 128, "invalid --match");
 }
 
 fn a_dry_run_lists_the_keys_that_del_deletes(shell: Shell) {
@@ -140,6 +168,7 @@ fn a_snapshot_answers_as_the_server_did(shell: Shell) {
         "a/1 a/d/2 --keys-only",
         "a/ --prefix --limit=2 --order=DESCEND",
         "a/ --prefix --sort-by=VALUE",
+        "a/ --prefix --match=^[af] --limit=1",
         "a/ --prefix --sort-by=MODIFY --min-mod-rev=5 --max-create-rev=4",
     ] {
         let line = format!("get {flags} -w json");

@@ -117,7 +117,7 @@ async fn an_unrelated_json_file_is_refused_before_it_is_in_memory() {
     std::fs::write(&file, format!("{{\"items\":[{}", "{\"a\":1},".repeat(100_000))).unwrap();
     let file = file.to_str().unwrap();
     for (words, expected) in [
-        (&["import", file][..], "more than 100000 values"),
+        (&["import", file, "--format=jsonl"][..], "more than 100000 values"),
         (&["undo", "k", "--revisions=2", "--plan", file], "it is not a plan"),
     ] {
         let (code, _, error) = run(&server.endpoint, words);

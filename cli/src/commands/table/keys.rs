@@ -43,6 +43,18 @@ pub(super) const KEYS: Section = Section {
             .etcdctl_flags(kv::DEL_COMMAND_FLAGS)
             .completes(&[Key, Key])
             .bytes_from(0),
+        command("mv", |c| transfer::mv::mv(c).boxed())
+            .destructive()
+            .about("Renames a key, or all keys with a prefix")
+            .usage("<old> <new> [options]")
+            .example("mv app/v1/ app/v2/")
+            .notes(transfer::mv::NOTES)
+            .flags(transfer::mv::FLAGS)
+            .strict_values()
+            .completes(&[Key, Key])
+            .formats(&[Json, Simple])
+            .bytes_from(0)
+            .of(OWN),
         command("ls", |c| ls::ls(c).boxed())
             .about("Lists one level of keys below a prefix, with the number of keys in each")
             .usage("[prefix] [options]")
@@ -85,9 +97,10 @@ pub(super) const COPIES: Section = Section {
     task: "Copy keys",
     commands: &[
         command("export", |c| ready(block_in_place(|| transfer::export::export(c))).boxed())
-            .about("Writes the keys with a prefix as text, at one revision")
+            .about("Writes the keys with a prefix as text or as files, at one revision")
             .usage("<prefix> [options]")
             .example("export app/ --output app.jsonl")
+            .notes(transfer::export::NOTES)
             .flags(transfer::export::FLAGS)
             .strict_values()
             .completes(&[Key])
@@ -96,9 +109,10 @@ pub(super) const COPIES: Section = Section {
             .of(OWN),
         command("import", |c| transfer::import::import(c).boxed())
             .destructive()
-            .about("Writes the keys from the output of export or of get -w json (- for stdin)")
-            .usage("<filename> [options]")
+            .about("Writes the keys of a directory, YAML, JSON, an export or another prefix")
+            .usage("<file, directory or -> [options]")
             .example("import app.jsonl --dest-prefix staging/ --dry-run")
+            .notes(transfer::import::NOTES)
             .flags(transfer::import::FLAGS)
             .prompt(transfer::import::prompt)
             .strict_values()

@@ -1,39 +1,45 @@
 //! `export`, which writes the keys of one revision as it reads them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::Path;
 
-use quorate_api::etcdserverpb::RangeRequest;
-use quorate_api::mvccpb::KeyValue;
-use quorate_member::status::{COMPACTED, Reason};
 use rustix::fs::{FileType, fstat};
-use tokio::runtime::Handle;
-use tonic::Status;
 
+use super::output_dir::{self, OutputDir};
+use super::stored::Stored;
 use super::write::Writer;
-use super::{Entry, keys};
+use super::{directory, keys};
 use crate::commands::changes;
 use crate::commands::export::{STDOUT, check_target};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
-use crate::history::{Filter, History, Keys};
+use crate::history::{Filter, Keys};
 use crate::line::Context;
-use crate::options::snapshot_keys::{self, Snapshot};
+use crate::options::snapshot_keys;
 use crate::print::stdout_failure;
-use crate::progress::{self, Progress};
 use crate::signals::{Noted, end_by};
-use crate::{atomic_file, go};
+use crate::{atomic_file, confirm, go, progress};
 
 pub(crate) const FLAGS: &[Flag] = &[
     Flag::bool("exact", "export only the key that equals the argument"),
+    directory::HIDDEN,
     changes::NAMESPACE,
     Flag::string("output", "-", "file to create, which must not exist yet (- means stdout)").or('o'),
+    output_dir::OUTPUT_DIR,
+    output_dir::OVERWRITE,
     changes::PATTERN,
+    output_dir::PRUNE,
     snapshot_keys::REV,
     snapshot_keys::SKIP_HASH_CHECK,
     snapshot_keys::SNAPSHOT,
+    confirm::YES,
 ];
+
+pub(crate) const NOTES: &str = "\
+--output-dir removes the prefix from each key, and follows no links. New files are private.
+It writes nothing if a key cannot be a file, such as a beside a/b, or a name like .. or .git.
+Files have no leases, so importing them gives keys that never expire.
+";
 
 /// Why an export has stopped.
 enum Error {
@@ -73,24 +79,16 @@ impl Destination {
     }
 }
 
-enum Source {
-    Cluster(History),
-    Snapshot(Box<Snapshot>),
-}
-
-struct Export {
-    source: Source,
-    keys: Keys,
-    revision: i64,
-    /// Set while a partial file exists, which must be removed before a signal ends the process.
-    signals: Option<Noted>,
-}
-
 /// `export`. It blocks, so the caller leaves the async runtime with `block_in_place`.
 pub(crate) fn export(context: &Context) -> Result<()> {
     let (args, target) = (&context.args, context.args.string("output"));
     let selected = select(args)?;
     context.check_format()?;
+    if let Some(directory) = OutputDir::of(args, &selected)? {
+        let stored = Stored::open(context, selected)?;
+        summarize(args, &stored, directory.export(&stored)?, 0);
+        return Ok(());
+    }
     if target != STDOUT {
         check_target(target)?;
     }
@@ -98,18 +96,23 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     if destination != Destination::File {
         progress::hide();
     }
-    let mut export = Export::open(context, selected)?;
+    let stored = Stored::open(context, selected)?;
     let (count, leased) = match target {
-        STDOUT => export.write(&mut crate::print::private_stdout()).map_err(|error| match error {
+        STDOUT => write(&stored, &mut crate::print::private_stdout(), None).map_err(|error| match error {
             Error::Read(failure) => failure,
             Error::Write(error) => stdout_failure(&error),
         })?,
-        path => export.save(path)?,
+        path => save(&stored, path)?,
     };
-    if destination == Destination::SharedWithStderr {
-        return Ok(());
+    if destination != Destination::SharedWithStderr {
+        summarize(args, &stored, count, leased);
     }
-    eprintln!("Exported {} at revision {}.", keys(count), export.revision);
+    Ok(())
+}
+
+/// Reports that `count` keys were exported, `leased` of them with their lease.
+fn summarize(args: &Args, stored: &Stored, count: u64, leased: u64) {
+    eprintln!("Exported {} at revision {}.", keys(count), stored.revision);
     if leased > 0 {
         eprintln!(
             "{} {} a lease. import fails if a lease no longer exists, unless you add --leases=grant or \
@@ -119,10 +122,9 @@ pub(crate) fn export(context: &Context) -> Result<()> {
         );
     }
     if count == 0 {
-        let hint = export.keys.hint().filter(|_| export.keys.filter != Filter::Exact).map(|hint| format!(" {hint}"));
-        eprintln!("No keys found.{}{}", snapshot_keys::hint(args, &export.keys.prefix), hint.unwrap_or_default());
+        let hint = stored.keys.hint().filter(|_| stored.keys.filter != Filter::Exact).map(|hint| format!(" {hint}"));
+        eprintln!("No keys found.{}{}", snapshot_keys::hint(args, &stored.keys.prefix), hint.unwrap_or_default());
     }
-    Ok(())
 }
 
 fn select(args: &Args) -> Result<Keys> {
@@ -134,104 +136,37 @@ fn select(args: &Args) -> Result<Keys> {
     changes::select(args, if is_exact { Filter::Exact } else { Filter::All }, usage)
 }
 
-impl Export {
-    fn open(context: &Context, keys: Keys) -> Result<Self> {
-        let wanted = snapshot_keys::revision(&context.args)?;
-        let (newest, source) = if snapshot_keys::is_wanted(&context.args)? {
-            let snapshot = Snapshot::open(&context.args, keys.range(), wanted)?;
-            (snapshot.revision, Source::Snapshot(Box::new(snapshot)))
-        } else {
-            let history = History::new(context.client()?, keys.clone());
-            (Handle::current().block_on(history.head_including(wanted))?, Source::Cluster(history))
+/// Writes the file `path`, and returns the result of [`write()`].
+fn save(stored: &Stored, path: &str) -> Result<(u64, u64)> {
+    // The partial file must be removed before a signal ends the process.
+    let signals = Noted::new()?;
+    let (part, mut result) = (format!("{path}.{}.part", std::process::id()), Ok((0, 0)));
+    let created = atomic_file::create(Path::new(path), Path::new(&part), |file| {
+        result = match write(stored, file, Some(&signals)) {
+            Ok(counts) => Ok(counts),
+            Err(Error::Read(failure)) => Err(failure),
+            Err(Error::Write(error)) => return Err(error),
         };
-        Ok(Self { source, keys, revision: if wanted == 0 { newest } else { wanted }, signals: None })
+        if result.is_ok() { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
+    });
+    if let Some(signal) = signals.signal() {
+        return Err(end_by(signal));
     }
-
-    /// Writes the file `path`, and returns the result of [`write`](Self::write).
-    fn save(&mut self, path: &str) -> Result<(u64, u64)> {
-        self.signals = Some(Noted::new()?);
-        let (part, mut result) = (format!("{path}.{}.part", std::process::id()), Ok((0, 0)));
-        let created = atomic_file::create(Path::new(path), Path::new(&part), |file| {
-            result = match self.write(file) {
-                Ok(counts) => Ok(counts),
-                Err(Error::Read(failure)) => Err(failure),
-                Err(Error::Write(error)) => return Err(error),
-            };
-            if result.is_ok() { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
-        });
-        if let Some(signal) = self.signals.as_ref().and_then(Noted::signal) {
-            return Err(end_by(signal));
-        }
-        let counts = result?;
-        created.map_err(|error| Failure::error(format!("write {path}: {}", go::system_error(&error))))?;
-        Ok(counts)
-    }
-
-    /// Returns the number of written keys, and the number of those with a lease.
-    fn write(&self, out: &mut dyn Write) -> std::result::Result<(u64, u64), Error> {
-        let (mut writer, mut done) = (Writer::new(out), 0);
-        let total = self.count()?;
-        let progress = Progress::counting(total, "keys");
-        writer.header(&self.keys.prefix, self.revision)?;
-        self.each(&mut |entry| {
-            if self.signals.as_ref().and_then(Noted::signal).is_some() {
-                return Err(Error::Write(io::ErrorKind::Interrupted.into()));
-            }
-            done += 1;
-            progress.set(done);
-            Ok(entry.map_or(Ok(()), |entry| writer.entry(&entry))?)
-        })?;
-        writer.finish()?;
-        Ok((writer.keys, writer.leased))
-    }
-
-    /// Returns the number of keys in the range, including those that a pattern excludes.
-    fn count(&self) -> Result<u64> {
-        let (key, range_end) = self.keys.range();
-        let request = RangeRequest { key, range_end, revision: self.revision, count_only: true, ..Default::default() };
-        Ok(match &self.source {
-            Source::Cluster(history) => Handle::current().block_on(history.client.range(request))?.count.unsigned_abs(),
-            Source::Snapshot(snapshot) => snapshot.keys().count() as u64,
-        })
-    }
-
-    /// Calls `visit` for each key in the range. It passes `None` for a key that a pattern excludes.
-    fn each(
-        &self,
-        visit: &mut dyn FnMut(Option<Entry>) -> std::result::Result<(), Error>,
-    ) -> std::result::Result<(), Error> {
-        let entry = |kv: KeyValue, ttls: &BTreeMap<i64, i64>| {
-            let ttl = ttls.get(&kv.lease).copied().unwrap_or(0);
-            Entry { key: kv.key, value: kv.value, lease: kv.lease, ttl }
-        };
-        match &self.source {
-            Source::Snapshot(snapshot) => snapshot.keys().try_for_each(|key| {
-                let kv = self.keys.contains(key).then(|| snapshot.read(key, true)).transpose()?;
-                visit(kv.map(|kv| entry(kv, &snapshot.leases)))
-            }),
-            Source::Cluster(history) => Handle::current().block_on(async {
-                let (mut pages, mut ttls) = (history.pages(self.revision), BTreeMap::from([(0, 0)]));
-                while let Some(page) = pages.next().await.map_err(explain_compaction)? {
-                    let unknown = page.iter().filter(|kv| !ttls.contains_key(&kv.lease) && self.keys.contains(&kv.key));
-                    let unknown = Vec::from_iter(BTreeSet::from_iter(unknown.map(|kv| kv.lease)));
-                    let leases = history.client.lease_ttls(unknown).await.map_err(Failure::from)?;
-                    ttls.extend(leases.into_iter().map(|(id, lease)| (id, lease.granted_ttl)));
-                    for kv in page {
-                        visit(self.keys.contains(&kv.key).then(|| entry(kv, &ttls)))?;
-                    }
-                }
-                Ok(())
-            }),
-        }
-    }
+    let counts = result?;
+    created.map_err(|error| Failure::error(format!("write {path}: {}", go::system_error(&error))))?;
+    Ok(counts)
 }
 
-fn explain_compaction(status: Status) -> Failure {
-    if Reason::of(status.message()) != COMPACTED {
-        return status.into();
-    }
-    Failure::error(
-        "the export is incomplete, because its revision was compacted before the end. Run it again, or run \
-         \"snapshot save FILE\" and export with --snapshot FILE",
-    )
+/// Returns the number of written keys, and the number of those with a lease. It stops at any of the `signals`.
+fn write(stored: &Stored, out: &mut dyn Write, signals: Option<&Noted>) -> std::result::Result<(u64, u64), Error> {
+    let mut writer = Writer::new(out);
+    writer.header(&stored.keys.prefix, stored.revision)?;
+    stored.scan(&mut |entry| {
+        if signals.and_then(Noted::signal).is_some() {
+            return Err(Error::Write(io::ErrorKind::Interrupted.into()));
+        }
+        Ok(entry.map_or(Ok(()), |entry| writer.entry(&entry))?)
+    })?;
+    writer.finish()?;
+    Ok((writer.keys, writer.leased))
 }

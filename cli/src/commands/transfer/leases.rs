@@ -9,6 +9,7 @@ use quorate_member::status::Reason;
 use tonic::Status;
 
 use super::Entry;
+use super::step::Step;
 use crate::client::{Client, overlapping};
 use crate::failure::Failure;
 
@@ -35,14 +36,13 @@ impl Policy {
 
 pub(super) struct Leases {
     pub(super) policy: Policy,
-    is_dry_run: bool,
     /// Whether each lease existed when it was last looked up.
     exists: Mutex<BTreeMap<i64, bool>>,
 }
 
 impl Leases {
-    pub(super) fn new(policy: Policy, is_dry_run: bool) -> Self {
-        Self { policy, is_dry_run, exists: Mutex::default() }
+    pub(super) fn new(policy: Policy) -> Self {
+        Self { policy, exists: Mutex::default() }
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<i64, bool>> {
@@ -50,8 +50,13 @@ impl Leases {
     }
 
     /// Whether keys can be written with the lease `id`, according to the last look-up.
-    pub(super) fn exists(&self, id: i64) -> bool {
+    fn exists(&self, id: i64) -> bool {
         id == 0 || self.known().get(&id) == Some(&true)
+    }
+
+    /// Whether the lease that `entry` needs exists or can be granted, according to the last look-up.
+    pub(super) fn is_available(&self, entry: &Entry) -> bool {
+        self.exists(self.of(entry)) || self.policy == Policy::Grant && entry.ttl > 0
     }
 
     /// Returns the lease that the key gets, or 0.
@@ -82,18 +87,27 @@ impl Leases {
         Ok(())
     }
 
-    /// Looks up the leases of `entries`, and grants the missing ones if the policy allows it.
-    pub(super) async fn provide(&self, client: &Client, entries: Vec<&Entry>) -> Result<(), Status> {
+    /// Looks up the leases of `steps`.
+    pub(super) async fn look_up_for(&self, client: &Client, steps: &[Step]) -> Result<(), Status> {
+        let ids = Vec::from_iter(self.ttls(steps).into_keys());
+        self.look_up(client, ids).await
+    }
+
+    /// Returns the ID of each lease that `steps` need, and its TTL.
+    fn ttls(&self, steps: &[Step]) -> BTreeMap<i64, i64> {
         let mut ttls = BTreeMap::new();
-        for entry in entries.into_iter().filter(|entry| self.of(entry) != 0) {
+        for entry in steps.iter().map(|step| &step.entry).filter(|entry| self.of(entry) != 0) {
             ttls.entry(entry.lease).and_modify(|ttl| *ttl = entry.ttl.max(*ttl)).or_insert(entry.ttl);
         }
-        let ids = Vec::from_iter(ttls.keys().copied());
-        self.look_up(client, ids).await?;
+        ttls
+    }
+
+    /// Grants the missing leases of `steps`, if the policy allows it.
+    pub(super) async fn provide(&self, client: &Client, steps: &[Step]) -> Result<(), Status> {
+        let mut ttls = self.ttls(steps);
         ttls.retain(|id, ttl| self.policy == Policy::Grant && *ttl > 0 && !self.exists(*id));
         let grant = |(id, ttl)| async move {
-            if !self.is_dry_run
-                && let Err(status) = client.lease_grant(LeaseGrantRequest { ttl, id }).await
+            if let Err(status) = client.lease_grant(LeaseGrantRequest { ttl, id }).await
                 && Reason::within(status.message()) != Error::LeaseExists
             {
                 return Err(status);

@@ -1,11 +1,9 @@
-//! Reads and checks an export, or the output of `get -w json`, one key at a time.
+//! Reads and checks an export, its lines without the header, or the output of `get -w json`, one key at a time.
 //!
 //! All checks run inside serde's visitors, because serde_json then adds the line to their errors.
 
 use std::cell::Cell;
-use std::collections::HashSet;
 use std::fmt;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io::{BufReader, Read};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -14,41 +12,19 @@ use serde::Deserialize;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
+use super::contents::Contents;
 use super::input::{self, Metered};
-use super::spool::Spool;
 use super::{Entry, FORMAT, keys, preamble};
-use crate::guarded::is_kubernetes_object;
 use crate::progress::Progress;
 use crate::small_json::Budget;
-use crate::{escape, go, terminal};
+use crate::{go, terminal};
 
-const FOREIGN: &str = "expected the first line of an export, or the output of \"get -w json\"";
+const FOREIGN: &str = "expected the first line of an export, a line with \"key\" and \"value\", or the output of \
+                       \"get -w json\". For other JSON or for YAML, add --format json or --format yaml";
 /// The longest TTL that a server grants, in seconds.
 const TTL_MAX: u64 = 9_000_000_000;
 
 type Result<T> = std::result::Result<T, String>;
-
-/// The keys to import, and their new names.
-pub(super) struct Selection<'a> {
-    /// The prefix of the selected keys. Without it, all keys are selected.
-    pub(super) prefix: Option<&'a str>,
-    /// The replacement for `prefix`, or else for the prefix in the file's header.
-    pub(super) destination: Option<&'a str>,
-    pub(super) request_bytes_max: usize,
-}
-
-/// The selected keys of a valid file.
-pub(super) struct Contents {
-    pub(super) spool: Spool,
-    pub(super) largest: Option<Entry>,
-    pub(super) has_kubernetes_objects: bool,
-    /// Whether the file is the output of a `get` that `--limit` has cut short.
-    pub(super) is_partial: bool,
-    /// Whether text before the header was ignored.
-    pub(super) has_preamble: bool,
-    /// The first key's old and new name, if only one of the old and the new prefix ends with a slash.
-    pub(super) doubtful_rename: Option<[Bytes; 2]>,
-}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -104,38 +80,23 @@ struct Pair {
     _version: IgnoredAny,
 }
 
-/// An export whose last line has not been read yet.
-struct Open {
-    prefix: Bytes,
+struct Parser<'a, 'b> {
+    allowance: &'a Cell<u64>,
+    contents: &'a mut Contents<'b>,
+    /// The prefix of an export whose last line has not been read yet.
+    open: Option<Bytes>,
+    /// The number of lines with a key since the first or last line of an export.
     keys: u64,
 }
 
-struct Parser<'a> {
-    selection: &'a Selection<'a>,
-    allowance: &'a Cell<u64>,
-    contents: Contents,
-    open: Option<Open>,
-    /// A 128-bit hash of each key, which needs less memory than the key.
-    seen: HashSet<[u64; 2]>,
-    hashers: [RandomState; 2],
-}
-
 /// Reads all of `source`. Several exports or responses may follow each other.
-pub(super) fn read(source: impl Read, selection: &Selection<'_>, progress: &Progress) -> Result<Contents> {
-    let allowance = &Cell::new(selection.allowance());
+pub(super) fn read(source: impl Read, progress: &Progress, contents: &mut Contents<'_>) -> Result<()> {
+    let allowance = &Cell::new(entry_bytes_max(contents));
     let text = input::utf8(Metered { source, progress, position: 0, allowance });
     let (text, has_preamble) = text.and_then(preamble::blank).map_err(|error| go::system_error(&error))?;
+    contents.has_preamble = has_preamble;
     let mut json = serde_json::Deserializer::from_reader(BufReader::new(text));
-    let contents = Contents {
-        spool: Spool::new(),
-        largest: None,
-        has_kubernetes_objects: false,
-        is_partial: false,
-        has_preamble,
-        doubtful_rename: None,
-    };
-    let mut parser =
-        Parser { selection, allowance, contents, open: None, seen: HashSet::new(), hashers: Default::default() };
+    let mut parser = Parser { allowance, contents, open: None, keys: 0 };
     let mut is_empty = true;
     while let Err(more) = json.end() {
         let result = if more.is_io() { Err(more) } else { de::Deserializer::deserialize_map(&mut json, &mut parser) };
@@ -148,16 +109,16 @@ pub(super) fn read(source: impl Read, selection: &Selection<'_>, progress: &Prog
     }
     match parser.open {
         _ if is_empty => Err("it is empty".to_owned()),
-        Some(open) => Err(format!(
+        Some(_) => Err(format!(
             "it is incomplete, because it ends after {} without the last line {{\"keys\":COUNT}}",
-            keys(open.keys)
+            keys(parser.keys)
         )),
-        None => Ok(parser.contents),
+        None => Ok(()),
     }
 }
 
 /// Returns the message of `error` with its line first. serde_json puts the position last.
-fn with_line(error: &serde_json::Error) -> String {
+pub(super) fn with_line(error: &serde_json::Error) -> String {
     let (text, line, column) = (without_value(error.to_string()), error.line(), error.column());
     match text.strip_suffix(&format!(" at line {line} column {column}")) {
         Some(problem) if error.is_syntax() => format!("line {line}: {problem} in column {column}"),
@@ -175,45 +136,54 @@ fn without_value(message: String) -> String {
     }
 }
 
-impl Selection<'_> {
-    /// Returns the most bytes per entry. An escape has six characters, which take two bytes each in UTF-16.
-    fn allowance(&self) -> u64 {
-        (self.request_bytes_max as u64).saturating_mul(12).saturating_add(1 << 20)
-    }
+/// Returns the most bytes per entry. An escape has six characters, which take two bytes each in UTF-16.
+fn entry_bytes_max(contents: &Contents<'_>) -> u64 {
+    (contents.selection.request_bytes_max as u64).saturating_mul(12).saturating_add(1 << 20)
 }
 
-impl Parser<'_> {
+impl Parser<'_, '_> {
     /// Handles an object at the top level of the file. `has_kvs` is true if its `kvs` have been read already.
     fn object(&mut self, mut fields: Map<String, Value>, has_kvs: bool) -> Result<()> {
-        let Some(open) = &mut self.open else {
-            return match fields.remove("format") {
-                Some(format) if format == FORMAT && !has_kvs => {
-                    let Header { prefix, prefix_base64, .. } = convert(fields)?;
-                    self.open = Some(Open { prefix: either("prefix", prefix, prefix_base64)?, keys: 0 });
-                    Ok(())
-                }
-                Some(format) => Err(format!("expected the format {FORMAT:?}, but found {format}")),
-                None if has_kvs || fields.contains_key("header") => {
-                    self.contents.is_partial |= convert::<Response>(fields)?.more;
-                    Ok(())
-                }
-                None => Err(FOREIGN.to_owned()),
-            };
-        };
-        if has_kvs || fields.contains_key("format") {
-            return Err("an export is incomplete, because another one starts".to_owned());
-        } else if fields.contains_key("keys") {
-            let (found, expected) = (open.keys, convert::<Trailer>(fields)?.keys);
-            self.open = None;
-            return if found == expected {
+        let is_open = self.open.is_some();
+        match fields.remove("format") {
+            format if is_open && (has_kvs || format.is_some()) => {
+                Err("an export is incomplete, because another one starts".to_owned())
+            }
+            Some(format) if format == FORMAT && !has_kvs => {
+                let Header { prefix, prefix_base64, .. } = convert(fields)?;
+                self.open = Some(either("prefix", prefix, prefix_base64)?);
+                self.keys = 0;
                 Ok(())
-            } else {
-                let found = keys(found);
-                Err(format!("found {found} instead of {expected}. If you added or removed keys, correct the number"))
-            };
+            }
+            Some(format) => Err(format!("expected the format {FORMAT:?}, but found {format}")),
+            None if has_kvs || !is_open && fields.contains_key("header") => {
+                self.contents.is_partial |= convert::<Response>(fields)?.more;
+                Ok(())
+            }
+            None if fields.contains_key("keys") && (is_open || self.keys > 0) => self.close(&convert(fields)?),
+            None if is_open || fields.contains_key("key") || fields.contains_key("key_base64") => {
+                self.line(convert(fields)?)
+            }
+            None => Err(FOREIGN.to_owned()),
         }
-        open.keys += 1;
-        let (prefix, line) = (open.prefix.clone(), convert::<Line>(fields)?);
+    }
+
+    /// Checks the last line of an export, even if the first line is missing.
+    fn close(&mut self, trailer: &Trailer) -> Result<()> {
+        self.open = None;
+        match std::mem::take(&mut self.keys) {
+            found if found == trailer.keys => Ok(()),
+            found => Err(format!(
+                "found {} instead of {}. If you added or removed keys, correct the number, or keep only the lines that \
+                 have a key",
+                keys(found),
+                trailer.keys
+            )),
+        }
+    }
+
+    fn line(&mut self, line: Line) -> Result<()> {
+        self.keys += 1;
         let lease = line.lease.map_or(Ok(0), |id| {
             u64::from_str_radix(&id, 16).map_err(|_| format!("the lease {id:?} is not a hexadecimal ID"))
         })?;
@@ -221,53 +191,18 @@ impl Parser<'_> {
         if ttl > TTL_MAX {
             return Err(format!("the TTL {ttl} exceeds the maximum of {TTL_MAX} seconds"));
         }
-        let entry = Entry {
-            key: either("key", line.key, line.key_base64)?,
-            value: either("value", line.value, line.value_base64)?,
-            lease: lease.cast_signed(),
-            ttl: ttl.cast_signed(),
-        };
-        self.add(entry, Some(&prefix))
+        let key = either("key", line.key, line.key_base64)?;
+        let value = either("value", line.value, line.value_base64)?;
+        self.add(Entry { lease: lease.cast_signed(), ttl: ttl.cast_signed(), ..Entry::new(key, value) })
     }
 
-    /// Selects, renames, checks and keeps an entry. `exported` is the prefix in the file's header.
-    fn add(&mut self, mut entry: Entry, exported: Option<&[u8]>) -> Result<()> {
-        let Selection { prefix, destination, request_bytes_max } = *self.selection;
-        self.allowance.set(self.selection.allowance());
-        if prefix.is_some_and(|prefix| !entry.key.starts_with(prefix.as_bytes())) {
-            return Ok(());
-        }
-        if let Some(destination) = destination {
-            let old = prefix.map(str::as_bytes).or(exported);
-            let old = old.ok_or("--dest-prefix needs --prefix, because the output of get names no prefix")?;
-            let outside = || format!("the key {} does not have the prefix {}", quote(&entry.key), quote(old));
-            let renamed =
-                Bytes::from([destination.as_bytes(), entry.key.strip_prefix(old).ok_or_else(outside)?].concat());
-            if !old.is_empty() && !destination.is_empty() && old.ends_with(b"/") != destination.ends_with('/') {
-                self.contents.doubtful_rename.get_or_insert_with(|| [entry.key.clone(), renamed.clone()]);
-            }
-            entry.key = renamed;
-        }
-        let size = entry.put_bytes();
-        if entry.key.is_empty() {
-            return Err("a key is empty".to_owned());
-        } else if size > request_bytes_max {
-            return Err(format!("the key {} needs --max-request-bytes={size} or more", quote(&entry.key)));
-        } else if !self.seen.insert(self.hashers.each_ref().map(|hasher| hasher.hash_one(&entry.key))) {
-            return Err(format!("the key {} appears for the second time", quote(&entry.key)));
-        }
-        let contents = &mut self.contents;
-        contents.has_kubernetes_objects |= is_kubernetes_object(&entry.key, &entry.value);
-        let no_room = |error| format!("cannot write a temporary file ({}); set TMPDIR", go::system_error(&error));
-        contents.spool.push(&entry).map_err(no_room)?;
-        if contents.largest.as_ref().is_none_or(|largest| largest.put_bytes() < size) {
-            contents.largest = Some(entry);
-        }
-        Ok(())
+    fn add(&mut self, entry: Entry) -> Result<()> {
+        self.allowance.set(entry_bytes_max(self.contents));
+        self.contents.add(entry, self.open.as_deref())
     }
 }
 
-impl<'de> Visitor<'de> for &mut Parser<'_> {
+impl<'de> Visitor<'de> for &mut Parser<'_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -289,9 +224,9 @@ impl<'de> Visitor<'de> for &mut Parser<'_> {
 }
 
 /// Reads the `kvs` of a response, which may be too many for the memory.
-struct Pairs<'a, 'b>(&'a mut Parser<'b>);
+struct Pairs<'a, 'b, 'c>(&'a mut Parser<'b, 'c>);
 
-impl<'de> DeserializeSeed<'de> for Pairs<'_, '_> {
+impl<'de> DeserializeSeed<'de> for Pairs<'_, '_, '_> {
     type Value = ();
 
     fn deserialize<D: de::Deserializer<'de>>(self, deserializer: D) -> std::result::Result<(), D::Error> {
@@ -299,7 +234,7 @@ impl<'de> DeserializeSeed<'de> for Pairs<'_, '_> {
     }
 }
 
-impl<'de> Visitor<'de> for Pairs<'_, '_> {
+impl<'de> Visitor<'de> for Pairs<'_, '_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -311,7 +246,7 @@ impl<'de> Visitor<'de> for Pairs<'_, '_> {
         while let Some(Pair { key, value, lease, .. }) = access.next_element()? {
             (has_keys, has_values) = (true, has_values || value.is_some());
             let decoded = base64("key", &key).and_then(|key| Ok((key, base64("value", &value.unwrap_or_default())?)));
-            let added = decoded.and_then(|(key, value)| self.0.add(Entry { key, value, lease, ttl: 0 }, None));
+            let added = decoded.and_then(|(key, value)| self.0.add(Entry { lease, ..Entry::new(key, value) }));
             added.map_err(de::Error::custom)?;
         }
         if has_keys && !has_values {
@@ -339,8 +274,4 @@ fn either(name: &str, text: Option<String>, encoded: Option<String>) -> Result<B
 
 fn base64(name: &str, text: &str) -> Result<Bytes> {
     BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|_| format!("a {name} is not valid base64"))
-}
-
-fn quote(key: &[u8]) -> String {
-    format!("\"{}\"", escape::name(key))
 }

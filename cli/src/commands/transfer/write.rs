@@ -24,7 +24,7 @@ impl<'a> Writer<'a> {
         self.line(&object! { format: FORMAT, prefix?: text, prefix_base64?: base64, revision })
     }
 
-    pub(super) fn entry(&mut self, Entry { key, value, lease, ttl }: &Entry) -> io::Result<()> {
+    pub(super) fn entry(&mut self, Entry { key, value, lease, ttl, .. }: &Entry) -> io::Result<()> {
         self.keys += 1;
         self.leased += u64::from(*lease != 0);
         let (key, key_base64) = text_or_base64(key);

@@ -1,0 +1,196 @@
+//! Tests the import of configuration from directories, documents and other prefixes, and `--prune`.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use super::trees::Tree;
+use super::{OnTerminal, Shell, fill, on_quorate, quoratectl};
+use crate::cluster::undo::intercept;
+
+/// Runs `line` through a relay, which runs the commands `meanwhile` before it passes on the first request with `text`.
+pub(super) fn overtaken(
+    shell: Shell,
+    line: &str,
+    text: &'static str,
+    meanwhile: &str,
+) -> (Option<i32>, String, String) {
+    let mut meanwhile = Some(meanwhile.to_owned());
+    let relay = intercept(shell, move |shell, sent| {
+        if let Some(lines) = meanwhile.take_if(|_| String::from_utf8_lossy(sent).contains(text)) {
+            shell.ok(&lines);
+        }
+    });
+    let result = Shell(&relay).run(&format!("{line} --dial-timeout=60s --keepalive-time=1h"));
+    fs::remove_file(shell.directory().join("relay.sock")).unwrap();
+    result
+}
+
+pub(super) fn a_configuration_is_deployed_checked_promoted_and_rolled_back(shell: Shell) {
+    let tree = Tree::with(&[("config/db/host", "db1\r\n"), ("config/workers", "20")]);
+    let deploy = format!("import {} --dest-prefix=staging/ --prune", tree.at("config"));
+    let check = format!("{deploy} --dry-run --exit-code");
+    assert_eq!(shell.ok(&format!("put staging-2/k v; {deploy}")), "Done: 2 created.\n");
+    assert_eq!(shell.ok(&check), "Plan: 2 unchanged.\n");
+
+    shell.ok("put staging/workers SECRET; put staging/old SECRET; put staging/.env v; put staging/lock v --ttl=600");
+    let (code, keys, _) = shell.run(&check);
+    let expected = "overwrite  staging/workers\nkeep       staging/.env  (its file would be hidden)\n\
+                    keep       staging/lock  (has a lease)\ndelete     staging/old\n\
+                    Plan: 1 to overwrite, 1 to delete, 1 unchanged, 2 to keep.\n";
+    assert!(code == Some(13) && keys.starts_with(expected), "{code:?} {keys}");
+    for line in [format!("{deploy} --dry-run"), format!("{check} --keys-only=false")] {
+        assert!(shell.run(&line).1.contains("delete     staging/old\n  -SECRET\n"), "{line}");
+    }
+    shell.fails(&deploy, 1, "deletes 1 key (staging/old), which the source lacks. Nothing was changed");
+    assert_eq!(shell.run(&check).1, keys);
+    let mut asking = OnTerminal::start(quoratectl(shell.0, &Vec::from_iter(deploy.split(' '))));
+    asking.wait_for("Continue? [y/N] ");
+    asking.type_in("y\n");
+    assert_eq!(asking.finish().0, 0);
+    shell.ok(&format!("{check}; del staging/lock; del staging/.env"));
+
+    let before = tree.at("before.jsonl");
+    shell.ok(&format!("put prod/workers 10; put prod/legacy on; export prod/ --output={before}"));
+    let json = shell.ok("import --from-prefix=staging/ --dest-prefix=prod/ --prune --yes -w json");
+    assert!(json.ends_with("\"created\":1,\"overwritten\":1,\"deleted\":1,\"unchanged\":0,\"skipped\":0}\n"), "{json}");
+    assert_eq!(shell.ok("get prod/ --prefix"), "prod/db/host\ndb1\r\n\nprod/workers\n20\n");
+    shell.ok(&format!("import {before} --dest-prefix=prod/ --prune --yes"));
+    assert_eq!(shell.ok("get prod/ staging/"), "prod/legacy\non\nprod/workers\n10\nstaging-2/k\nv\n");
+}
+
+/// The server accepts only eight operations per transaction.
+pub(super) fn a_change_is_atomic_if_it_fits_and_otherwise_says_so(shell: Shell) {
+    let tree = Tree::with(&[]);
+    (0..40).for_each(|number| tree.write(format!("{number:02}"), "old"));
+    let import = format!("import {} --dest-prefix=a/ --prune --yes", tree.at(""));
+    assert!(shell.ok(&format!("{import} --dry-run --max-txn-ops=8")).contains("so it is not atomic"));
+    let (_, output, warning) = shell.run(&import);
+    assert!(output == "Done: 40 created.\n" && warning.contains("so it is not atomic"), "{output}{warning}");
+
+    tree.write("00", "new");
+    tree.write("40", "new");
+    fs::remove_file(tree.at("20")).unwrap();
+    let (code, _, warning) = shell.run(&import);
+    assert_eq!((code, warning.as_str()), (Some(0), ""));
+    let history = shell.ok("history a/ --prefix --keys-only");
+    let mut changes = Vec::from_iter(history.lines().skip(40).map(|line| line.split_once("  ").unwrap()));
+    changes.sort_unstable();
+    let revision = changes[0].0;
+    assert_eq!(changes, [(revision, "changed  a/00"), (revision, "created  a/40"), (revision, "deleted  a/20")]);
+}
+
+#[test]
+fn a_concurrent_write_fails_an_atomic_import_and_survives_a_large_prune() {
+    let scenario = |shell: Shell| {
+        // The probe sends the largest value first, so that must be another one.
+        let tree = Tree::with(&[("1", "the-largest-value"), ("2", "held-back")]);
+        let import = format!("import {} --dest-prefix=a/ --prune --yes", tree.at(""));
+        shell.ok("put a/3 old");
+        for key in ["a/2", "a/3"] {
+            let (code, _, error) = overtaken(shell, &import, "held-back", &format!("put {key} mine"));
+            assert!(code == Some(10) && error.contains(&format!("another client has changed {key}")), "{error}");
+        }
+        assert_eq!(shell.ok("get a/ --prefix"), "a/2\nmine\na/3\nmine\n");
+
+        let (code, output, _) = overtaken(shell, &format!("{import} --max-txn-ops=1"), "held-back", "put a/3 newer");
+        assert!(code == Some(1) && output.contains("skipped      a/3  (changed by another client)"), "{output}");
+        assert_eq!(shell.ok("get a/ --prefix"), "a/1\nthe-largest-value\na/2\nheld-back\na/3\nnewer\n");
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn documents_and_filtered_exports_are_imported() {
+    let scenario = |shell: Shell| {
+        let tree = Tree::with(&[
+            ("a.yaml", "version: 1.10\ndb:\n  tls: no\n  hosts: [007, null]\n"),
+            ("a.json", "\u{feff}{\r\n\"version\": 1.10, \"db\": {\"tls\": \"no\", \"hosts\": [\"007\", null]}}\r\n"),
+            ("twice.yml", "a/b: 1\na:\n  b: 2\n"),
+        ]);
+        let piped = |name: &str, flags: &[&str]| {
+            let mut import = quoratectl(shell.0, &[&["import", "-"], flags].concat());
+            let output = import.stdin(fs::File::open(tree.at(name)).unwrap()).output().unwrap();
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+        };
+        shell.ok(&format!("import {} --dest-prefix=a/", tree.at("a.yaml")));
+        assert_eq!(shell.ok("get a/ --prefix"), "a/db/hosts/0\n007\na/db/hosts/1\n\na/db/tls\nno\na/version\n1.10\n");
+        assert_eq!(shell.ok(&format!("import {} --dest-prefix=a/", tree.at("a.json"))), "Done: 4 unchanged.\n");
+        assert_eq!(piped("a.yaml", &["--format=yaml", "--dest-prefix=a/"]), "Done: 4 unchanged.\n");
+        assert!(piped("a.json", &[]).contains("add --format json"));
+        shell.fails(&format!("import {}", tree.at("twice.yml")), 3, "line 1: the key \"a/b\" appears for the second");
+
+        let export = shell.ok("export a/");
+        let lines = Vec::from_iter(export.lines());
+        tree.write("lines", format!("\u{feff}{}\r\n", lines[3..5].join("\r\n")));
+        assert_eq!(piped("lines", &["--prefix=a/", "--dest-prefix=b/"]), "Done: 2 created.\n");
+        assert_eq!(shell.ok("get b/ --prefix"), "b/db/tls\nno\nb/version\n1.10\n");
+        tree.write("lines", lines[3..].join("\n"));
+        assert!(piped("lines", &[]).contains("found 2 keys instead of 4"));
+        tree.write("export.json", &export);
+        assert_eq!(shell.ok(&format!("import {}", tree.at("export.json"))), "Done: 4 unchanged.\n");
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn a_repository_and_a_mounted_config_map_give_only_their_files() {
+    let scenario = |shell: Shell| {
+        let tree = Tree::with(&[("..2027_01_10/db/host", "h"), ("..2027_01_10/port", "1"), (".git/HEAD", "x")]);
+        tree.write(".env", "e");
+        for (target, link) in [("..2027_01_10", "..data"), ("..data/db", "db"), ("..data/port", "port")] {
+            symlink(target, tree.at(link)).unwrap();
+        }
+        let import = format!("import {} --dest-prefix=a/", tree.at(""));
+        assert_eq!(shell.run(&import).2, "Skipping 1 hidden name (.env). To import them, add --hidden.\n");
+        assert_eq!(shell.ok("get a/ --prefix"), "a/db/host\nh\na/port\n1\n");
+        assert_eq!(shell.ok(&format!("{import} --hidden")), "Done: 1 created, 2 unchanged.\n");
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn a_bad_directory_is_refused_before_any_call() {
+    let tree = Tree::with(&[("outside", "x"), ("config/.git/config", "x"), ("config/file", "12345")]);
+    let import = format!("import {}", tree.at("config"));
+    let link = tree.at("config/link");
+    for (target, expected) in [
+        ("../outside", "leads out of the directory"),
+        (".git/config", "or into .git"),
+        ("missing", "cannot follow the link"),
+        (".", "forms a loop"),
+    ] {
+        symlink(target, &link).unwrap();
+        Shell("unix://none").fails(&import, 3, expected);
+        fs::remove_file(&link).unwrap();
+    }
+    Shell("unix://none").fails(&format!("{import} --max-request-bytes=4"), 3, "larger than --max-request-bytes");
+    Shell("unix://none").fails(&format!("{import} --dest-prefix=app"), 3, "must end with a slash");
+    std::os::unix::net::UnixListener::bind(&link).unwrap();
+    Shell("unix://none").fails(&import, 3, "neither a regular file nor a directory");
+}
+
+#[test]
+fn prune_refuses_whatever_could_delete_too_much() {
+    let scenario = |shell: Shell| {
+        fill(shell, [("a/1", "v"), ("a/2", "v")]);
+        let tree = Tree::with(&[("empty/.gitkeep", ""), ("empty.yaml", "{}"), ("one/1", "v")]);
+        tree.write("part", shell.ok("get a/ --prefix --limit=1 -w json"));
+        let [empty, one, part] = ["empty", "one", "part"].map(|name| tree.at(name));
+        for (source, code, expected) in [
+            (format!("{empty} --dest-prefix=a/"), 3, "without matching keys"),
+            (format!("{empty}.yaml --dest-prefix=a/"), 3, "without matching keys"),
+            ("--from-prefix=none/ --dest-prefix=a/".to_owned(), 3, "without matching keys"),
+            (format!("{part} --prefix=a/"), 3, "with --limit"),
+            (one.clone(), 128, "add --dest-prefix"),
+            (format!("{one} --dest-prefix="), 128, "an empty prefix"),
+            (format!("{one} --dest-prefix=a"), 128, "Write \"a/\""),
+            (format!("{one} --dest-prefix=a/ --exit-code"), 128, "needs --dry-run"),
+            ("--from-prefix=a/b/ --dest-prefix=a/".to_owned(), 128, "overlap"),
+            ("--from-prefix=a --dest-prefix=b/".to_owned(), 128, "both must end with a slash"),
+        ] {
+            shell.fails(&format!("import {source} --prune --yes"), code, expected);
+        }
+        assert_eq!(shell.ok("ls"), "      2  a/\n");
+    };
+    on_quorate(scenario, &[]);
+}
