@@ -43,7 +43,7 @@ fn of_message(message: &PeerMessage) -> Option<Topic> {
         M::Snapshot(_) | M::SnapshotAck { .. } | M::SnapshotWindow { .. } | M::SnapshotSaving(_) => Topic::Snapshots,
         M::WantLevel(_) => Topic::Level,
         M::SpaceReport(_) | M::SpaceVerdict(_) | M::Index(_) | M::History(_) | M::RebuildForRoom { .. } => Topic::Space,
-        M::Priority(_) | M::Choked { .. } | M::Throughput { .. } | M::CallsFail | M::AreYouWell | M::Well => {
+        M::Priority(_) | M::Choked { .. } | M::Throughput { .. } | M::CallsFail | M::AreYouWell | M::Well { .. } => {
             Topic::Handovers
         }
     })
