@@ -55,10 +55,10 @@ impl Actor for Admins {
     }
 
     fn schedule(&mut self, env: &mut Env) {
-        for admin in 0..env.setup.admins() {
+        for (number, admin) in self.admins.iter_mut().enumerate().take(env.setup.admins()) {
             let pause = env.setup.churn.map_or(SECOND, |churn| SECOND.min(2 * churn.pause));
-            let at = env.setup.clients_from + self.admins[admin].think_time(pause);
-            let link = env.admin_links.start + admin;
+            let at = env.setup.clients_from + admin.think_time(pause);
+            let link = env.admin_links.start + number;
             env.events.push(at, queue::client(link, 2), Event::ClientStep { link, timer: 0 });
         }
     }
