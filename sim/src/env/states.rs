@@ -147,7 +147,7 @@ impl States {
     /// Records the member's state if it has changed. `guest` is the latest status of a guest on the machine.
     fn sample(&mut self, at: Nanos, member: usize, machine: &Machine, guest: Option<&TimelineEvent>) {
         let mut latest = self.latest.remove(&member).unwrap_or_default();
-        let cleared = || Some(Splice { from: 0, entries: Vec::new() }).filter(|_| !latest.log.is_empty());
+        let cleared = || (!latest.log.is_empty()).then(|| Splice { from: 0, entries: Vec::new() });
         let (mut state, splice) = match &machine.process {
             Some(process) => {
                 let state = state_of_process(machine, process);
