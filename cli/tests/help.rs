@@ -22,7 +22,8 @@ fn unlisted(name: &str, help: &str) -> Vec<&'static str> {
 #[test]
 fn the_overview_fits_one_screen() {
     let overview = output(quoratectl(), "--help");
-    assert!(overview.lines().count() <= 25 && overview.lines().all(|line| line.len() <= 80), "{overview}");
+    // The prompt takes the last of a terminal's 24 lines.
+    assert!(overview.lines().count() <= 23 && overview.lines().all(|line| line.len() <= 80), "{overview}");
     assert_eq!(overview.matches("\n  quoratectl ").count(), 3, "{overview}");
     for line in ["", "-h", "help"] {
         assert_eq!(output(quoratectl(), line), overview, "{line}");

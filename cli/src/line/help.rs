@@ -24,7 +24,7 @@ pub(crate) fn overview(program: &Program) -> String {
     }
     let Program { name, table, .. } = program;
     let width = table.sections.iter().map(|section| section.task.len()).max().unwrap_or(0);
-    let mut text = format!("{}\n\nUsage: {name} [command] [flags]\n\nCommands:\n", about(program));
+    let mut text = format!("{}\nUsage: {name} [command] [flags]\n\nCommands:\n", about(program));
     for section in table.sections {
         let listed = entries(program, section).into_iter().filter(|entry| entry.is_in_overview);
         let names = Vec::from_iter(listed.map(|entry| entry.name));
@@ -33,8 +33,7 @@ pub(crate) fn overview(program: &Program) -> String {
     text += "\nExamples:\n";
     text.extend(table.examples.iter().map(|example| format!("  {name} {example}\n")));
     text + &format!(
-        "\nUse \"{name} help [command]\" for the flags and an example of a command.\n\
-         Use \"{name} help --all\" for all commands, with a description of each.\n\
+        "\nUse \"{name} help [command]\" for details, or \"help --all\" for all commands.\n\
          Use \"{name} options\" for the global flags, such as --endpoints and --user.\n"
     )
 }
