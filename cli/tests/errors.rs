@@ -77,13 +77,15 @@ fn a_time_in_place_of_a_lease_is_corrected() {
 fn a_compaction_of_the_future_names_the_present() {
     let cluster = Cluster::start(1);
     let endpoint = &cluster.endpoints[0];
-    for revision in 1..=2 {
-        let error = error(endpoint, "compact 1000", 1);
-        assert!(error.contains(&format!("The latest revision is {revision}.")), "{error}");
-        let words = shlex::split(advised(&error)).unwrap();
+    let refusal = || error(endpoint, "compact 1000", 1);
+    assert!(refusal().ends_with("The latest revision is 1. There is no history to discard."), "{}", refusal());
+    for revision in 2..=3 {
+        assert_eq!(run(quoratectl(), endpoint, "put a 1").0, 0);
+        let words = shlex::split(advised(&refusal())).unwrap();
         let followed = programs::command(quoratectl()).args(&words[1..]).output().unwrap();
         assert_eq!(followed.stdout, format!("compacted revision {revision}\n").as_bytes(), "{followed:?}");
-        assert_eq!(run(quoratectl(), endpoint, "put a 1").0, 0);
+        let nothing_left = format!("The latest revision is {revision}. There is no history to discard.");
+        assert!(refusal().ends_with(&nothing_left), "{}", refusal());
     }
     let plain = "Error: etcdserver: mvcc: required revision is a future revision";
     assert_eq!(run(as_etcdctl(), endpoint, "compact 1000").1.last().unwrap(), plain);
@@ -109,6 +111,12 @@ fn a_restore_names_the_flags_of_its_member() {
         let line = format!("{start} --data-dir={path}/{number}{flags}");
         assert_eq!(advised(&error(endpoint, &line, 1)), expected);
         assert_eq!(run(quoratectl(), endpoint, &format!("{line} {expected}")), (0, Vec::new()));
+    }
+    let mixed = format!("{start} --name=m1 {url}={second}");
+    let choices = error(endpoint, &mixed, 1);
+    for (number, choice) in ["--name=m2", &format!("{url}={first}")].into_iter().enumerate() {
+        assert!(choices.contains(&format!("\"{choice}\"")), "{choices}");
+        assert_eq!(run(quoratectl(), endpoint, &format!("{mixed} --data-dir={path}/mixed{number} {choice}")).0, 0);
     }
     let (_, lines) = run(as_etcdctl(), endpoint, &format!("{start} {url}={second}"));
     let last = lines.last().unwrap();

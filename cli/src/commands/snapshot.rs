@@ -186,7 +186,14 @@ fn correction(args: &Args, members: &[InitialMember], advertised: &[Url]) -> Str
     let by_urls = listed().find(|member| {
         args.is_given("initial-advertise-peer-urls") && are_equal(&member.peer_urls, advertised, |_| Vec::new())
     });
-    if let Some(member) = by_name {
+    if let (Some(named), Some(owner)) = (by_name, by_urls) {
+        format!(
+            "This name and this peer URL belong to different members. Pass \"{}\" if the URL is right, or \"{}\" if the \
+             name is.",
+            name_flag(owner),
+            urls_flag(named)
+        )
+    } else if let Some(member) = by_name {
         format!("Pass \"{}\", as --initial-cluster has it for this name.", urls_flag(member))
     } else if let Some(member) = by_urls {
         format!("Pass \"{}\", which is the name that this peer URL has in --initial-cluster.", name_flag(member))

@@ -7,9 +7,9 @@ use std::io::stderr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_api::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
+use quorate_api::etcdserverpb::{MemberListRequest, RangeRequest, StatusRequest, StatusResponse};
 use quorate_core::error::Error;
-use quorate_member::status::{Reason, is_etcd_error};
+use quorate_member::status::{COMPACTED, Reason, is_etcd_error};
 use quorate_system::argv::closest;
 use tokio::time::timeout;
 use tonic::Status;
@@ -208,10 +208,23 @@ async fn of_future_revision(context: &Context) -> String {
     };
     let revision = header.revision;
     let next = match context.command.name {
+        "compaction" if !has_history_before(context, revision).await => "There is no history to discard.".to_owned(),
         "compaction" => format!("To discard all history before it, run \"{name} compaction {revision}\"."),
         _ => "Use that revision or an earlier one.".to_owned(),
     };
     format!("The latest revision is {revision}. {next}")
+}
+
+/// Whether an earlier revision than `revision` still exists. Assumes so if the cluster does not tell.
+async fn has_history_before(context: &Context, revision: i64) -> bool {
+    if revision <= 1 {
+        return false;
+    }
+    let Some(client) = silent_client(context) else { return true };
+    let request =
+        RangeRequest { key: "health".into(), revision: revision - 1, count_only: true, ..RangeRequest::default() };
+    let read = timeout(DIAGNOSIS_TIMEOUT, client.range(request)).await;
+    !matches!(read, Ok(Err(status)) if Reason::within(status.message()) == COMPACTED)
 }
 
 /// Returns a hint for a call that has failed with `status`.
@@ -353,10 +366,15 @@ fn config(context: &Context, as_user: bool) -> Option<Config> {
     global::config(context.program.tool, &args).ok()
 }
 
+/// Returns a client with the command's login, whose failures are not logged.
+fn silent_client(context: &Context) -> Option<Client> {
+    Some(Client::create(config(context, true)?).ok()?.silent())
+}
+
 /// Lists the members by name, for an argument that names none of them.
 async fn member_names(context: &Context) -> String {
     let listed = async {
-        let client = Client::create(config(context, true)?).ok()?.silent();
+        let client = silent_client(context)?;
         timeout(DIAGNOSIS_TIMEOUT, client.member_list(MemberListRequest { linearizable: false })).await.ok()?.ok()
     };
     let Some(mut list) = listed.await else {
@@ -373,7 +391,7 @@ async fn member_names(context: &Context) -> String {
 
 /// The status of one member, or `None` if the cluster does not respond in time.
 async fn member_status(context: &Context) -> Option<StatusResponse> {
-    let client = Client::create(config(context, true)?).ok()?.silent();
+    let client = silent_client(context)?;
     timeout(DIAGNOSIS_TIMEOUT, client.status(StatusRequest {})).await.ok()?.ok()
 }
 
