@@ -10,6 +10,7 @@ use quorate_member::status::Reason;
 use tonic::Status;
 
 use crate::flags::Flag;
+use crate::key_range::prefix_range;
 
 pub(crate) const ACCEPT_SKIPPED: Flag = Flag::bool("accept-skipped", "succeed even if some keys are skipped");
 /// The maximum number of consecutive retries of a write.
@@ -37,6 +38,12 @@ pub(crate) fn has_revision(key: &Bytes, mod_revision: i64) -> Compare {
         range_end: Bytes::new(),
         target_union: Some(TargetUnion::ModRevision(mod_revision)),
     }
+}
+
+/// Returns the comparison that no existing key with `prefix` was written after `revision`.
+pub(crate) fn is_unwritten_since(prefix: &[u8], revision: i64) -> Compare {
+    let (key, range_end) = prefix_range(prefix);
+    Compare { result: CompareResult::Less.into(), range_end, ..has_revision(&key, revision + 1) }
 }
 
 /// Returns the comparison that `key` has this `mod_revision`, and the operation that gives it `state`.

@@ -21,6 +21,7 @@ pub(super) async fn search(context: &Context, request: &RangeRequest) -> Result<
     let pattern = Regex::new(context.args.string(FLAG.name))
         .map_err(|error| Failure::bad_args(format!("invalid --match: {error}")))?;
     let keeps_values = !request.keys_only || request.sort_target() == SortTarget::Value;
+    let kept_max = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).map(|limit| limit.saturating_mul(2));
     let mut response = RangeResponse::default();
     let header = scan(context, request, |kv| {
         if !pattern.is_match(&kv.value) {
@@ -32,9 +33,12 @@ pub(super) async fn search(context: &Context, request: &RangeRequest) -> Result<
             let value = if keeps_values { Bytes::copy_from_slice(&kv.value) } else { Bytes::new() };
             response.kvs.push(KeyValue { key: Bytes::copy_from_slice(&kv.key), value, ..kv });
         }
+        if kept_max == Some(response.kvs.len()) {
+            response.more |= sort_and_limit(request, &mut response.kvs);
+        }
     });
     response.header = Some(header.await?);
-    response.more = sort_and_limit(request, &mut response.kvs);
+    response.more |= sort_and_limit(request, &mut response.kvs);
     if request.keys_only {
         response.kvs.iter_mut().for_each(|kv| kv.value.clear());
     }

@@ -6,16 +6,17 @@
 use std::mem;
 
 use futures_util::future::join_all;
-use quorate_api::etcdserverpb::{PutRequest, TxnRequest};
+use quorate_api::etcdserverpb::{Compare, PutRequest, TxnRequest};
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::backoff;
 use tonic::{Code, Status};
 
 use super::keys;
-use super::plan::{Plan, failure_at, revision_of};
+use super::leases::Policy;
+use super::plan::{Overwrite, Plan, failure_at};
 use super::report::Report;
 use super::spool::Items;
-use super::step::{Action, Rounds, Step};
+use super::step::{Action, READ_BYTES, Rounds, Step};
 use crate::client::{is_not_executed, may_pass};
 use crate::escape;
 use crate::failure::{Failure, Kind, Result};
@@ -63,7 +64,7 @@ impl Plan {
         let mut rounds = Rounds::new(mem::take(&mut self.changes).into_items()?);
         let progress = Progress::counting(count, "keys");
         if is_atomic {
-            let steps = rounds.take(self.limits.write_keys)?;
+            let steps = rounds.take(self.limits.write_keys, usize::MAX)?;
             if let Commit::Done = self.commit(&steps).await? {
                 steps.iter().for_each(|step| self.report.add(step));
                 return self.report.flush(&progress);
@@ -90,10 +91,24 @@ impl Plan {
         let mut failures = 0;
         let mut is_in_doubt = false;
         loop {
-            match self.write(steps).await {
+            match self.write(steps, self.fence.clone()).await {
                 Ok(true) => return Ok(Commit::Done),
                 Ok(false) => break,
-                Err(status) if is_too_large(&status) && !is_in_doubt => return Ok(Commit::TooLarge),
+                Err(status) if is_too_large(&status) && !is_in_doubt => {
+                    // The steps may still fit without the fence.
+                    if self.fence.take().is_none() {
+                        return Ok(Commit::TooLarge);
+                    }
+                }
+                Err(status) if status.code() == Code::NotFound && !is_in_doubt => {
+                    if self.leases.policy != Policy::Grant || failures == RETRIES_MAX {
+                        let advice = "A lease has just ended. Nothing was written. Run the command again.";
+                        return Err(Failure::from(status).and(advice));
+                    }
+                    self.leases.forget();
+                    tokio::time::sleep(backoff(failures)).await;
+                    failures += 1;
+                }
                 Err(status) => {
                     is_in_doubt |= may_pass(&status) && !is_not_executed(&status);
                     if failures == RETRIES_MAX || !may_pass(&status) {
@@ -111,11 +126,21 @@ impl Plan {
             return Ok(Commit::Done);
         }
         let first = |wanted| states.iter().position(|(state, _)| *state == wanted);
-        let entry = &steps[first(State::Changed).or_else(|| first(State::Done)).unwrap_or(0)].entry;
-        let origin = if entry.is_moved() { format!("{} or ", escape::name(&entry.origin)) } else { String::new() };
-        let conflict = format!("another client has changed {origin}{} since it was read", escape::name(&entry.key));
-        // A key that is still pending proves that no attempt has succeeded.
-        if is_in_doubt && first(State::Pending).is_none() {
+        let changed = first(State::Changed).or_else(|| first(State::Done)).map(|at| &steps[at].entry);
+        let name = match (changed, &self.fence) {
+            (None, Some(fence)) => format!("a key with the prefix {}", escape::name(&fence.key)),
+            (None, None) => "a key".to_owned(),
+            (Some(entry), _) if entry.is_moved() => {
+                format!("{} or {}", escape::name(&entry.origin), escape::name(&entry.key))
+            }
+            (Some(entry), _) => escape::name(&entry.key),
+        };
+        let conflict = format!("another client has changed {name} since it was read");
+        // A key that still has its old revision proves that no attempt has succeeded. A missing key proves nothing, because
+        // it may have been created and deleted again.
+        let has_old_revision = |step: &Step| step.guard != 0 || step.entry.is_moved();
+        let is_unwritten = steps.iter().zip(&states).any(|(step, it)| it.0 == State::Pending && has_old_revision(step));
+        if is_in_doubt && !is_unwritten {
             return Err(in_doubt(Failure::error(conflict)));
         }
         Err(Failure::new(
@@ -132,7 +157,7 @@ impl Plan {
         loop {
             self.report.flush(progress)?;
             progress.set(done as u64);
-            let round = rounds.take(round_keys(limit, successes))?;
+            let round = rounds.take(round_keys(limit, successes), READ_BYTES)?;
             if round.is_empty() {
                 return Ok(());
             }
@@ -176,7 +201,7 @@ impl Plan {
 
     /// Writes `round` in concurrent transactions of `limit` keys. Returns the steps of those that have failed.
     async fn write_round(&mut self, round: &[Step], limit: usize) -> (Vec<Step>, Option<Setback>) {
-        let writes = Vec::from_iter(round.chunks(limit).map(|batch| self.write(batch)));
+        let writes = Vec::from_iter(round.chunks(limit).map(|batch| self.write(batch, None)));
         let results = join_all(writes).await;
         let mut failed = Vec::new();
         let mut setback = None;
@@ -191,8 +216,8 @@ impl Plan {
         (failed, setback)
     }
 
-    /// Makes the writes of `steps` in one transaction. Returns false if one of their keys is not in its expected state.
-    async fn write(&self, steps: &[Step]) -> std::result::Result<bool, Status> {
+    /// Makes the writes of `steps` in one transaction. Returns false if one of their keys has changed, or `fence` fails.
+    async fn write(&self, steps: &[Step], fence: Option<Compare>) -> std::result::Result<bool, Status> {
         self.leases.provide(&self.client, steps).await?;
         let mut writes = Vec::new();
         for step in steps {
@@ -201,14 +226,15 @@ impl Plan {
                 writes.push(guarded(&step.entry.origin, step.entry.revision, None));
             }
         }
-        let (compare, success) = writes.into_iter().unzip();
+        let (mut compare, success): (Vec<_>, _) = writes.into_iter().unzip();
+        compare.extend(fence);
         Ok(self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded)
     }
 
     /// Handles a key that is so close to the request limit that no comparison fits beside it.
     async fn write_oversized(&mut self, mut step: Step) -> Result<()> {
         // A plain put could replace a concurrent write.
-        match self.state_after(&step).filter(|_| self.overwrites && !step.entry.is_moved()) {
+        match self.state_after(&step).filter(|_| self.overwrite != Overwrite::Nothing && !step.entry.is_moved()) {
             Some(KeyValue { key, value, lease, .. }) => {
                 let put = self.client.put(PutRequest { key, value, lease, ..Default::default() }).await;
                 put.map_err(|status| failure_at(&step.entry.key, status))?;
@@ -261,6 +287,11 @@ impl Plan {
         }
         Ok(states)
     }
+}
+
+/// Returns the `mod_revision` of a key, which is 0 if it is missing.
+fn revision_of(state: Option<&KeyValue>) -> i64 {
+    state.map_or(0, |kv| kv.mod_revision)
 }
 
 fn in_doubt(failure: Failure) -> Failure {

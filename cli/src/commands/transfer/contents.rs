@@ -30,6 +30,10 @@ pub(super) struct Contents<'a> {
     pub(super) has_kubernetes_objects: bool,
     /// Whether the source is the output of a `get` that `--limit` has cut short.
     pub(super) is_partial: bool,
+    /// Why the source may lack keys of its prefix, which `--prune` would then delete.
+    pub(super) gap: Option<String>,
+    /// The number of entries without a lease.
+    pub(super) unleased: u64,
     /// Whether text before the header of an export was ignored.
     pub(super) has_preamble: bool,
     /// The first key's old and new name, if only one of the old and the new prefix ends with a slash.
@@ -46,6 +50,8 @@ impl<'a> Contents<'a> {
             largest: None,
             has_kubernetes_objects: false,
             is_partial: false,
+            gap: None,
+            unleased: 0,
             has_preamble: false,
             doubtful_rename: None,
         }
@@ -77,6 +83,7 @@ impl<'a> Contents<'a> {
             return Err(format!("the key {} appears for the second time", quote(&entry.key)));
         }
         self.has_kubernetes_objects |= is_kubernetes_object(&entry.key, &entry.value);
+        self.unleased += u64::from(entry.lease == 0);
         if entry.lease != 0 {
             self.leases.entry(entry.lease).and_modify(|ttl| *ttl = entry.ttl.min(*ttl)).or_insert(entry.ttl);
         }

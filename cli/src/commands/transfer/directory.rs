@@ -37,7 +37,7 @@ pub(super) fn read(root: &Path, includes_hidden: bool, contents: &mut Contents<'
     let progress = Progress::endless("reading the directory");
     let boundary = root.canonicalize().map_err(|error| go::system_error(&error))?;
     let bytes_max = contents.selection.request_bytes_max as u64;
-    let hidden = walk(root, Links::Within(boundary), includes_hidden, &mut |path, key, kind| {
+    let Skipped { hidden, .. } = walk(root, Links::Within(boundary), includes_hidden, &mut |path, key, kind| {
         // Opening a named pipe would wait forever.
         if !kind.is_file() {
             return Err(format!("{} is neither a regular file nor a directory", show(path)));
@@ -77,18 +77,26 @@ pub(super) enum Links {
 /// Receives the path of a file, that path relative to the root, and the file's type.
 type Visit<'a> = &'a mut dyn FnMut(&Path, &[u8], FileType) -> Result<(), String>;
 
-/// Visits everything below `root` except directories, sorted by name. Returns the paths that `--hidden` would add.
-pub(super) fn walk(root: &Path, links: Links, includes_hidden: bool, visit: Visit<'_>) -> Result<Sample, String> {
-    let mut walk = Walk { links, includes_hidden, visit, hidden: Sample::default(), directory_links: 0 };
+/// The paths that a walk has skipped.
+#[derive(Default)]
+pub(super) struct Skipped {
+    /// The paths that `--hidden` would add.
+    pub(super) hidden: Sample,
+    pub(super) has_reserved: bool,
+}
+
+/// Visits everything below `root` except directories, sorted by name.
+pub(super) fn walk(root: &Path, links: Links, includes_hidden: bool, visit: Visit<'_>) -> Result<Skipped, String> {
+    let mut walk = Walk { links, includes_hidden, visit, skipped: Skipped::default(), directory_links: 0 };
     walk.descend(root, b"", 1)?;
-    Ok(walk.hidden)
+    Ok(walk.skipped)
 }
 
 struct Walk<'a> {
     links: Links,
     includes_hidden: bool,
     visit: Visit<'a>,
-    hidden: Sample,
+    skipped: Skipped,
     directory_links: usize,
 }
 
@@ -109,8 +117,10 @@ impl Walk<'_> {
         for (name, kind) in children {
             let relative = [prefix, name.as_bytes()].concat();
             if hides(name.as_bytes(), self.includes_hidden) {
-                if !is_reserved(name.as_bytes()) {
-                    self.hidden.add(&relative);
+                if is_reserved(name.as_bytes()) {
+                    self.skipped.has_reserved = true;
+                } else {
+                    self.skipped.hidden.add(&relative);
                 }
                 continue;
             }

@@ -149,7 +149,10 @@ impl Flattener<'_> {
                 items.iter().enumerate().try_for_each(|(index, item)| self.flatten(item, &format!("{path}{index}/")))
             }
             Value::Map(fields) => {
-                fields.iter().try_for_each(|(name, field)| self.flatten(field, &format!("{path}{name}/")))
+                // In the order of the file, so that a repeated key is reported at its later line.
+                let mut fields = Vec::from_iter(fields);
+                fields.sort_by_key(|(_, field)| field.line);
+                fields.into_iter().try_for_each(|(name, field)| self.flatten(field, &format!("{path}{name}/")))
             }
         }
     }
@@ -159,13 +162,14 @@ impl Flattener<'_> {
 mod tests {
     use super::*;
 
-    /// Returns `key=value` for each scalar, separated by spaces.
+    /// Returns `key=value` for each scalar, sorted and separated by spaces.
     fn flat(syntax: Syntax, text: impl AsRef<[u8]>) -> Result<String> {
         let mut pairs = Vec::new();
         each_scalar(text.as_ref(), syntax, &mut |entry| {
             pairs.push(String::from_utf8([&entry.key[..], b"=", &entry.value].concat()).unwrap());
             Ok(())
         })?;
+        pairs.sort();
         Ok(pairs.join(" "))
     }
 
@@ -206,6 +210,8 @@ mod tests {
             (Syntax::Json, "{\"a\":{\"b\":1},\n\"a\":\n{}}", "line 2: the name \"a\" appears for the second time"),
             (Syntax::Yaml, "a: 1\n---\nb: 2\n", "line 3: a second document"),
             (Syntax::Yaml, "a: 1\nb: !vault SECRET\n", "line 2: the tag"),
+            (Syntax::Yaml, "!include a: SECRET\n", "line 1: the tag"),
+            (Syntax::Yaml, "<<: {a: 1}\n<<: {a: 2}\n", "line 2: << appears"),
             (Syntax::Yaml, "a: &a [*a]\n", "line 1: an alias"),
             (Syntax::Yaml, "a: {{ SECRET }}\n", "line 1: a name must be"),
             (Syntax::Yaml, "a:\n\u{a0}\u{a0}b: SECRET\n", "line 2: the indentation"),

@@ -21,6 +21,7 @@ use crate::signals::{Noted, end_by};
 use crate::{atomic_file, confirm, go, progress};
 
 pub(crate) const FLAGS: &[Flag] = &[
+    output_dir::DRY_RUN,
     Flag::bool("exact", "export only the key that equals the argument"),
     directory::HIDDEN,
     changes::NAMESPACE,
@@ -38,7 +39,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 pub(crate) const NOTES: &str = "\
 --output-dir removes the prefix from each key, and follows no links. New files are private.
 It writes nothing if a key cannot be a file, such as a beside a/b, or a name like .. or .git.
-Files have no leases, so importing them gives keys that never expire.
+It omits keys with a lease, because they would never expire once imported from a file.
 ";
 
 /// Why an export has stopped.
@@ -86,7 +87,9 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     context.check_format()?;
     if let Some(directory) = OutputDir::of(args, &selected)? {
         let stored = Stored::open(context, selected)?;
-        summarize(args, &stored, directory.export(&stored)?, 0);
+        if let Some(count) = directory.export(&stored)? {
+            summarize(args, &stored, count, 0);
+        }
         return Ok(());
     }
     if target != STDOUT {
@@ -160,7 +163,7 @@ fn save(stored: &Stored, path: &str) -> Result<(u64, u64)> {
 /// Returns the number of written keys, and the number of those with a lease. It stops at any of the `signals`.
 fn write(stored: &Stored, out: &mut dyn Write, signals: Option<&Noted>) -> std::result::Result<(u64, u64), Error> {
     let mut writer = Writer::new(out);
-    writer.header(&stored.keys.prefix, stored.revision)?;
+    writer.header(&stored.keys, stored.revision)?;
     stored.scan(&mut |entry| {
         if signals.and_then(Noted::signal).is_some() {
             return Err(Error::Write(io::ErrorKind::Interrupted.into()));

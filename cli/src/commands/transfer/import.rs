@@ -9,7 +9,7 @@ use tokio::task::block_in_place;
 
 use super::contents::{Contents, KeySet, Selection};
 use super::leases::{Leases, Policy};
-use super::plan::{Limits, Plan, failure_at};
+use super::plan::{Limits, Overwrite, Plan, failure_at};
 use super::report::{Mode, Report};
 use super::source::{self, Source, is_stdin};
 use super::step::Action;
@@ -51,7 +51,9 @@ Sources:
 A directory can have 32 levels. Links are followed, but must stay inside it.
 A YAML or JSON document can have 8 MiB, 32 levels and 250,000 values, and YAML 250,000 commas.
 YAML's aliases and merges are expanded up to 64 MiB. Tags such as !include and second documents are refused.
---prune asks before it deletes. It keeps keys that have a lease, and keys whose files would be hidden.
+--prune asks before it deletes, and refuses a source that is empty, filtered or without its count.
+It keeps keys whose files would be hidden. It never deletes a key with a lease, replaces one only
+with --overwrite, and copies one only with --leases.
 ";
 
 /// `import`.
@@ -59,9 +61,13 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
     let args = &context.args;
     let source = Source::of(args)?;
     context.check_format()?;
-    let policy = Policy::parse(args.string("leases"))?;
+    let omits_leases = args.bool("prune") && !args.is_given("leases");
+    let policy = if omits_leases { Policy::Omit } else { Policy::parse(args.string("leases"))? };
     let mut limits = Limits::parse(args, 1)?;
-    let report = Report::new(context.printer, mode(context)?);
+    let mut report = Report::new(context.printer, mode(context)?);
+    if args.bool("exit-code") {
+        report.dry_run_flags = "--dry-run and --exit-code";
+    }
     let is_dry_run = report.is_dry_run();
     let [prefix, destination] = ["prefix", "dest-prefix"].map(|name| args.is_given(name).then(|| args.string(name)));
     let pruned = args.bool("prune").then(|| check_pruned(destination.or(prefix))).transpose()?;
@@ -71,18 +77,23 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
         Contents::new(Selection { prefix, destination, request_bytes_max: client.config().max_request_bytes });
     block_in_place(|| source.read(&client, &mut contents))?;
     if pruned.is_some() {
-        check_complete(&contents)?;
+        check_complete(&contents, policy)?;
     }
     warn_about(&contents, is_dry_run);
-    // A Kubernetes client that resumes a watch would miss the other objects of a shared revision.
-    if contents.has_kubernetes_objects && !args.is_given("max-txn-ops") {
-        limits.write_keys = 1;
+    if contents.has_kubernetes_objects {
+        limits = limits.for_kubernetes(args);
     }
-    if let Some(largest) = &contents.largest {
-        check_connection(&client, &largest.key).await?;
-    }
+    let revision = match &contents.largest {
+        Some(largest) => current_revision(&client, &largest.key).await?,
+        None => 0,
+    };
 
-    let mut plan = Plan::new(client, Leases::new(policy), report, limits, args.bool("overwrite") || pruned.is_some());
+    let overwrite = match (args.bool("overwrite"), pruned) {
+        (true, _) => Overwrite::All,
+        (false, Some(_)) => Overwrite::Unleased,
+        (false, None) => Overwrite::Nothing,
+    };
+    let mut plan = Plan::new(client, Leases::new(policy), report, limits, overwrite);
     if let Some(largest) = contents.largest.filter(|_| !is_dry_run) {
         probe(&plan.client, largest).await?;
     }
@@ -92,7 +103,7 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
     }
     plan.compare(contents.spool).await?;
     if let Some(prefix) = pruned {
-        prune(args, &mut plan, prefix, &source, &contents.keys).await?;
+        prune(args, &mut plan, prefix, revision, &source, &contents.keys).await?;
     }
     let report = plan.finish().await?;
     match report.skipped() {
@@ -100,8 +111,9 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
             Err(Failure::new(Kind::Differs, "the cluster differs from the source"))
         }
         count @ 1.. if needs_all_keys => {
+            let is_changed = pruned.is_some() && !report.needs_overwrite;
             let remedy =
-                if pruned.is_some() { "To retry, run it again" } else { "To replace existing keys, add --overwrite" };
+                if is_changed { "To retry, run it again" } else { "To replace existing keys, add --overwrite" };
             Err(Failure::error(format!(
                 "the import has skipped {}, and has finished the others. {remedy}. If the result is what you want, add \
                  --accept-skipped",
@@ -137,10 +149,13 @@ fn mode(context: &Context) -> Result<Mode> {
     }
 }
 
-/// Checks the prefix for `--prune`. The header of an export cannot supply it, because the export may have had a pattern.
+/// Checks the prefix for `--prune`. The user must name it, so that no file decides which keys are deleted.
 fn check_pruned(prefix: Option<&str>) -> Result<&str> {
     match prefix {
-        None => Err(Failure::bad_args("--prune needs the prefix in which it deletes keys: add --dest-prefix")),
+        None => Err(Failure::bad_args(
+            "--prune needs the prefix in which it deletes keys. To restore an export in place, add --prefix. Otherwise \
+             add --dest-prefix",
+        )),
         Some("") => Err(Failure::bad_args("--prune refuses an empty prefix, which would cover the whole store")),
         Some(prefix) if !prefix.ends_with('/') => Err(Failure::bad_args(format!(
             "--prune needs a prefix that ends with a slash, because {} also covers {}. Write {}",
@@ -153,32 +168,43 @@ fn check_pruned(prefix: Option<&str>) -> Result<&str> {
 }
 
 /// Fails if `--prune` would delete keys only because the source is empty or incomplete.
-fn check_complete(contents: &Contents<'_>) -> Result<()> {
-    if contents.spool.count() == 0 {
-        return Err(Failure::invalid_input(
-            "--prune refuses a source without matching keys. Nothing was written. To delete a whole prefix, use \"del\"",
-        ));
+fn check_complete(contents: &Contents<'_>, policy: Policy) -> Result<()> {
+    let count = if policy == Policy::Omit { contents.unleased } else { contents.spool.count() };
+    let reason = if let Some(gap) = &contents.gap {
+        gap.clone()
+    } else if count == 0 {
+        "it has no matching keys to import. To delete a whole prefix, use \"del\"".to_owned()
     } else if contents.is_partial {
-        return Err(Failure::invalid_input(
-            "--prune refuses the output of a \"get\" with --limit. Nothing was written.",
-        ));
-    }
-    Ok(())
+        "it is the output of a \"get\" with --limit".to_owned()
+    } else if contents.doubtful_rename.is_some() {
+        "--prefix does not end with a slash".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Failure::invalid_input(format!("--prune refuses this source, because {reason}. Nothing was written.")))
 }
 
-/// Plans the deletion of the keys with `prefix` that are not `imported`, and asks the user.
-async fn prune(args: &Args, plan: &mut Plan, prefix: &str, source: &Source<'_>, imported: &KeySet) -> Result<()> {
+/// Plans the deletion of the keys with `prefix` that are not `imported`, and asks the user. The plan has begun at `revision`.
+async fn prune(
+    args: &Args,
+    plan: &mut Plan,
+    prefix: &str,
+    revision: i64,
+    source: &Source<'_>,
+    imported: &KeySet,
+) -> Result<()> {
     let choose = |kv: &KeyValue| match kv.lease {
         _ if imported.contains(&kv.key) => None,
         _ if source.hides(&kv.key[prefix.len()..]) => Some(Action::KeepHidden),
         0 => Some(Action::Delete),
         _ => Some(Action::KeepLeased),
     };
-    let deleted = plan.prune(prefix.as_bytes(), choose).await?;
+    let deleted = plan.prune(prefix.as_bytes(), revision, choose).await?;
     if deleted.count == 0 || plan.report.is_dry_run() {
         return Ok(());
     }
-    let consequence = format!("--prune deletes {}, which the source lacks", deleted.describe("key"));
+    let warning = if plan.is_atomic() { "" } else { ". The change is too large to be atomic" };
+    let consequence = format!("--prune deletes {}, which the source lacks{warning}", deleted.describe("key"));
     block_in_place(|| confirm::ask(args, &consequence))
 }
 
@@ -199,10 +225,11 @@ fn warn_about(contents: &Contents<'_>, is_dry_run: bool) {
     }
 }
 
-/// Reads `key` as `get` would, so that an unreachable cluster is reported without the retries of the import.
-async fn check_connection(client: &Client, key: &[u8]) -> Result<()> {
+/// Returns the cluster's revision. It reads `key` as `get` would, so that an unreachable cluster is reported without the
+/// retries of the import.
+async fn current_revision(client: &Client, key: &[u8]) -> Result<i64> {
     match client.range(RangeRequest { key: key.to_vec().into(), count_only: true, ..Default::default() }).await {
-        Ok(_) => Ok(()),
+        Ok(reply) => Ok(reply.header.map_or(0, |header| header.revision)),
         Err(status) if may_pass(&status) => Err(status.into()),
         Err(status) => Err(failure_at(key, status)),
     }

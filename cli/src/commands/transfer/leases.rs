@@ -21,6 +21,8 @@ pub(super) enum Policy {
     /// Creates a missing lease. It gets its old ID, so that a second run finds it.
     Grant,
     Drop,
+    /// Leaves out keys with a lease. It is the default with `--prune`, because a lock or a registration is no configuration.
+    Omit,
 }
 
 impl Policy {
@@ -57,6 +59,11 @@ impl Leases {
     /// Whether the lease that `entry` needs exists or can be granted, according to the last look-up.
     pub(super) fn is_available(&self, entry: &Entry) -> bool {
         self.exists(self.of(entry)) || self.policy == Policy::Grant && entry.ttl > 0
+    }
+
+    /// Whether `entry` is left out because of its lease.
+    pub(super) fn omits(&self, entry: &Entry) -> bool {
+        self.policy == Policy::Omit && entry.lease != 0
     }
 
     /// Returns the lease that the key gets, or 0.
@@ -96,7 +103,7 @@ impl Leases {
     /// Returns the ID of each lease that `steps` need, and its TTL.
     fn ttls(&self, steps: &[Step]) -> BTreeMap<i64, i64> {
         let mut ttls = BTreeMap::new();
-        for entry in steps.iter().map(|step| &step.entry).filter(|entry| self.of(entry) != 0) {
+        for entry in steps.iter().map(|step| &step.entry).filter(|entry| self.of(entry) != 0 && !self.omits(entry)) {
             ttls.entry(entry.lease).and_modify(|ttl| *ttl = entry.ttl.max(*ttl)).or_insert(entry.ttl);
         }
         ttls

@@ -1,16 +1,18 @@
 //! `mv`, which renames a key, or all keys with a prefix.
 
+use quorate_api::etcdserverpb::RangeRequest;
 use tokio::task::block_in_place;
 
 use super::contents::{Contents, Selection};
 use super::leases::{Leases, Policy};
-use super::plan::{Limits, Plan};
+use super::plan::{Limits, Overwrite, Plan};
 use super::report::{Mode, Report};
 use super::stored::Stored;
 use super::{Entry, keys, quote};
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
+use crate::guarded::is_unwritten_since;
 use crate::history::{Filter, Keys};
 use crate::line::Context;
 
@@ -39,20 +41,27 @@ pub(crate) async fn mv(context: &Context) -> Result<()> {
     context.check_format()?;
     let mut limits = Limits::parse(args, OPS_PER_KEY)?;
     let client = context.client()?;
-    let contents = block_in_place(|| read(&client, selected, to))?;
-    if contents.has_kubernetes_objects && !args.is_given("max-txn-ops") {
-        limits.write_keys = 1;
+    let (contents, revision) = block_in_place(|| read(&client, selected.clone(), to))?;
+    let fence = (selected.filter == Filter::All).then(|| is_unwritten_since(from, revision));
+    if contents.has_kubernetes_objects {
+        limits = limits.for_kubernetes(args);
     }
     let report = Report::new(context.printer, if args.bool("dry-run") { Mode::ListKeys } else { Mode::Apply });
-    let mut plan = Plan::new(client, Leases::new(Policy::Keep), report, limits, args.bool("overwrite"));
+    let overwrite = if args.bool("overwrite") { Overwrite::All } else { Overwrite::Nothing };
+    let mut plan = Plan::new(client.silent_twin(), Leases::new(Policy::Keep), report, limits, overwrite);
+    plan.fence = fence;
     plan.compare(contents.spool).await?;
-    let report = plan.finish().await?;
-    match report.skipped() {
-        count @ 1.. if !report.is_dry_run() => Err(Failure::error(format!(
-            "mv has skipped {}, and has moved the others. Run it again to move the rest",
-            keys(count)
+    if plan.finish().await?.is_dry_run() {
+        return Ok(());
+    }
+    // This counts the skipped keys, and those that other clients have created meanwhile.
+    let (key, range_end) = selected.range();
+    match client.range(RangeRequest { key, range_end, count_only: true, ..Default::default() }).await?.count {
+        0 => Ok(()),
+        count => Err(Failure::error(format!(
+            "mv has left {} under the old name. To see the next step, run it again with --dry-run",
+            keys(count.unsigned_abs())
         ))),
-        _ => Ok(()),
     }
 }
 
@@ -86,8 +95,8 @@ pub(super) fn check_apart(from: &[u8], to: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Reads the `selected` keys, and replaces their prefix with `to`.
-fn read(client: &Client, selected: Keys, to: &[u8]) -> Result<Contents<'static>> {
+/// Reads the `selected` keys, and replaces their prefix with `to`. Also returns the revision of the read.
+fn read(client: &Client, selected: Keys, to: &[u8]) -> Result<(Contents<'static>, i64)> {
     let request_bytes_max = client.config().max_request_bytes;
     let mut contents = Contents::new(Selection { prefix: None, destination: None, request_bytes_max });
     let stored = Stored::in_cluster(client.silent_twin(), selected, 0)?;
@@ -103,6 +112,6 @@ fn read(client: &Client, selected: Keys, to: &[u8]) -> Result<Contents<'static>>
             quote(from)
         ))),
         (0, _) => Err(Failure::error(format!("no key has the prefix {}, so there is nothing to move", quote(from)))),
-        _ => Ok(contents),
+        _ => Ok((contents, stored.revision)),
     }
 }

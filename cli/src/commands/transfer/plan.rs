@@ -4,20 +4,20 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::response_op::Response;
-use quorate_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use quorate_api::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::backoff;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::leases::Leases;
 use super::report::Report;
 use super::spool::Spool;
-use super::step::{Action, Rounds, Step};
+use super::step::{Action, READ_BYTES, Rounds, Step};
 use super::{Entry, Sample};
 use crate::client::{Client, may_pass};
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
-use crate::guarded::{RETRIES_MAX, ROUND_TXNS_MAX, TXN_BYTES, is_too_large, round_keys};
+use crate::guarded::{RETRIES_MAX, ROUND_TXNS_MAX, TXN_BYTES, is_too_large, is_unwritten_since, round_keys};
 use crate::history::is_same;
 use crate::key_range::prefix_range;
 use crate::pages::Pages;
@@ -39,6 +39,21 @@ impl Limits {
             _ => Err(Failure::bad_args(format!("--max-txn-ops must be at least {ops_per_key}"))),
         }
     }
+
+    /// Gives each key its own revision, unless the user has chosen a limit. A Kubernetes client that resumes a watch would
+    /// miss the other objects of a shared revision.
+    pub(super) fn for_kubernetes(self, args: &Args) -> Self {
+        if args.is_given("max-txn-ops") { self } else { Self { write_keys: 1, ..self } }
+    }
+}
+
+/// The existing keys that may get another value or lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Overwrite {
+    Nothing,
+    /// `--prune` alone spares keys with a lease, because they belong to running clients.
+    Unleased,
+    All,
 }
 
 pub(super) struct Plan {
@@ -46,7 +61,9 @@ pub(super) struct Plan {
     pub(super) leases: Leases,
     pub(super) report: Report,
     pub(super) limits: Limits,
-    pub(super) overwrites: bool,
+    pub(super) overwrite: Overwrite,
+    /// A further condition of an atomic change, which covers the keys that it does not write.
+    pub(super) fence: Option<Compare>,
     /// The steps to write. The others, and all steps of a dry run, are reported at once.
     pub(super) changes: Spool<Step>,
     change_count: usize,
@@ -54,21 +71,33 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn new(client: Client, leases: Leases, report: Report, limits: Limits, overwrites: bool) -> Self {
+    pub(super) fn new(client: Client, leases: Leases, report: Report, limits: Limits, overwrite: Overwrite) -> Self {
         // Some calls are expected to fail, such as transactions that are too large.
         let client = client.silent();
-        Self { client, leases, report, limits, overwrites, changes: Spool::default(), change_count: 0, change_bytes: 0 }
+        Self {
+            client,
+            leases,
+            report,
+            limits,
+            overwrite,
+            fence: None,
+            changes: Spool::default(),
+            change_count: 0,
+            change_bytes: 0,
+        }
     }
 
     /// Adds a step for each of `entries`. It fails if an entry would be moved onto a key that it may not replace.
     pub(super) async fn compare(&mut self, entries: Spool<Entry>) -> Result<()> {
         let progress = Progress::counting(entries.count(), "keys compared");
-        let undecided = |entry: Result<Entry>| entry.map(|entry| Step::new(entry, Action::None, 0));
+        let undecided = |entry: Result<Entry>| entry.map(|entry| Step::new(entry, Action::None, None));
         let mut rounds = Rounds::new(entries.into_items()?.map(undecided));
         let mut done = 0;
         let mut expects_new_keys = true;
+        let mut fitting_keys = usize::MAX;
         loop {
-            let round = rounds.take(round_keys(self.limits.read_keys, done / self.limits.read_keys))?;
+            let max_keys = round_keys(self.limits.read_keys, done / self.limits.read_keys).min(fitting_keys);
+            let round = rounds.take(max_keys, usize::MAX)?;
             if round.is_empty() {
                 return Ok(());
             }
@@ -78,6 +107,9 @@ impl Plan {
                 false => self.read(&keys).await?,
             };
             expects_new_keys = found.iter().all(Option::is_none);
+            // The cluster's values may be much larger than those of the source.
+            let found_bytes: usize = found.iter().flatten().map(|kv| kv.value.len()).sum();
+            fitting_keys = (READ_BYTES / found_bytes.div_ceil(keys.len()).max(1)).max(1);
             self.leases.look_up_for(&self.client, &round).await?;
             for (Step { entry, .. }, current) in round.into_iter().zip(found) {
                 let step = self.decide(entry, current.as_ref());
@@ -96,9 +128,13 @@ impl Plan {
     }
 
     /// Adds a step for each key with `prefix` for which `choose` returns an action. Returns the keys to be deleted.
+    ///
+    /// An atomic change then fails if any key with the prefix is written after `revision`, so that two deployments cannot
+    /// mix. That excludes a prefix with leases, whose clients write at any time.
     pub(super) async fn prune(
         &mut self,
         prefix: &[u8],
+        revision: i64,
         choose: impl Fn(&KeyValue) -> Option<Action>,
     ) -> Result<Sample> {
         let progress = Progress::endless("looking for keys to delete");
@@ -107,16 +143,19 @@ impl Plan {
         // This reads the values too, because etcd omits the leases from a list of keys.
         let mut pages = Pages::new(&client, RangeRequest { key, range_end, ..Default::default() });
         let mut deleted = Sample::default();
+        let mut has_leases = false;
         while let Some(page) = pages.next().await? {
             for kv in &page {
+                has_leases |= kv.lease != 0;
                 let Some(action) = choose(kv) else { continue };
                 if action == Action::Delete {
                     deleted.add(&kv.key);
                 }
-                self.add(&Step::new(Entry::new(kv.key.clone(), Bytes::new()), action, kv.mod_revision), Some(kv))?;
+                self.add(&Step::new(Entry::new(kv.key.clone(), Bytes::new()), action, Some(kv)), Some(kv))?;
             }
             self.report.flush(&progress)?;
         }
+        self.fence = (!has_leases).then(|| is_unwritten_since(prefix, revision));
         Ok(deleted)
     }
 
@@ -142,17 +181,19 @@ impl Plan {
     /// Returns the step for `entry`, whose lease must have been looked up.
     pub(super) fn decide(&self, entry: Entry, current: Option<&KeyValue>) -> Step {
         let is_unchanged = is_same(current, Some(&self.state_of(&entry)));
-        let is_protected = !is_unchanged && !self.overwrites;
+        let may_replace = is_unchanged || self.overwrite != Overwrite::Nothing;
         let action = match current {
             Some(_) if is_unchanged && !entry.is_moved() => Action::None,
-            Some(kv) if is_protected && kv.value == entry.value => Action::SkipOtherLease,
-            Some(_) if is_protected => Action::SkipOtherValue,
+            _ if self.leases.omits(&entry) => Action::OmitLeased,
+            Some(kv) if self.overwrite == Overwrite::Unleased && kv.lease != 0 => Action::SkipLeased,
+            Some(kv) if !may_replace && kv.value == entry.value => Action::SkipOtherLease,
+            Some(_) if !may_replace => Action::SkipOtherValue,
             _ if !self.leases.is_available(&entry) => Action::SkipEndedLease,
             _ if entry.is_moved() => Action::Move,
             Some(_) => Action::Overwrite,
             None => Action::Create,
         };
-        Step::new(entry, action, revision_of(current))
+        Step::new(entry, action, current)
     }
 
     /// Returns the state that `step` gives its key, or `None` if it deletes the key.
@@ -186,6 +227,10 @@ impl Plan {
                 Ok(batches) => return Ok(batches.into_iter().flatten().collect()),
                 Err((_, status)) if batch_keys > 1 && is_too_large(&status) => self.limits.read_keys = batch_keys / 2,
                 Err((_, status)) if failures < RETRIES_MAX && may_pass(&status) => {
+                    if status.code() == Code::DeadlineExceeded {
+                        // The response may have been too large for the timeout.
+                        self.limits.read_keys = batch_keys.div_ceil(2);
+                    }
                     tokio::time::sleep(backoff(failures)).await;
                     failures += 1;
                 }
@@ -208,11 +253,6 @@ async fn read_batch(client: &Client, keys: &[Bytes]) -> std::result::Result<Vec<
         return Err((keys[0].clone(), Status::internal("the server has not answered every read of a transaction")));
     }
     Ok(found)
-}
-
-/// Returns the `mod_revision` of a key, which is 0 if it is missing.
-pub(super) fn revision_of(state: Option<&KeyValue>) -> i64 {
-    state.map_or(0, |kv| kv.mod_revision)
 }
 
 pub(super) fn failure_at(key: &[u8], status: Status) -> Failure {

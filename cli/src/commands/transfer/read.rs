@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 
 use super::contents::Contents;
 use super::input::{self, Metered};
-use super::{Entry, FORMAT, keys, preamble};
+use super::{Entry, FORMAT, keys, preamble, quote};
 use crate::progress::Progress;
 use crate::small_json::Budget;
 use crate::{go, terminal};
@@ -31,6 +31,8 @@ type Result<T> = std::result::Result<T, String>;
 struct Header {
     prefix: Option<String>,
     prefix_base64: Option<String>,
+    #[serde(default)]
+    filtered: bool,
     #[serde(rename = "revision", default)]
     _revision: IgnoredAny,
 }
@@ -113,7 +115,10 @@ pub(super) fn read(source: impl Read, progress: &Progress, contents: &mut Conten
             "it is incomplete, because it ends after {} without the last line {{\"keys\":COUNT}}",
             keys(parser.keys)
         )),
-        None => Ok(()),
+        None => {
+            parser.note_uncounted();
+            Ok(())
+        }
     }
 }
 
@@ -150,9 +155,11 @@ impl Parser<'_, '_> {
                 Err("an export is incomplete, because another one starts".to_owned())
             }
             Some(format) if format == FORMAT && !has_kvs => {
-                let Header { prefix, prefix_base64, .. } = convert(fields)?;
-                self.open = Some(either("prefix", prefix, prefix_base64)?);
-                self.keys = 0;
+                let Header { prefix, prefix_base64, filtered, .. } = convert(fields)?;
+                let prefix = either("prefix", prefix, prefix_base64)?;
+                self.note_uncounted();
+                self.note_coverage(&prefix, filtered);
+                self.open = Some(prefix);
                 Ok(())
             }
             Some(format) => Err(format!("expected the format {FORMAT:?}, but found {format}")),
@@ -166,6 +173,28 @@ impl Parser<'_, '_> {
             }
             None => Err(FOREIGN.to_owned()),
         }
+    }
+
+    /// Records a gap if lines with keys have ended without their count, because they may have been cut off.
+    fn note_uncounted(&mut self) {
+        if std::mem::take(&mut self.keys) > 0 {
+            let gap = "the lines may be incomplete. To confirm their number, add the last line {\"keys\":COUNT}";
+            self.contents.gap = Some(gap.to_owned());
+        }
+    }
+
+    /// Records a gap unless an export with this header has all keys of the selected prefix, and that is a whole level.
+    fn note_coverage(&mut self, exported: &[u8], is_filtered: bool) {
+        let selected = self.contents.selection.prefix.map_or(exported, str::as_bytes);
+        self.contents.gap = Some(if is_filtered {
+            "the export has only the keys of a pattern or a namespace".to_owned()
+        } else if !selected.starts_with(exported) {
+            format!("the export has only the keys with the prefix {}", quote(exported))
+        } else if !selected.ends_with(b"/") {
+            format!("the prefix {} does not end with a slash. Select the export's keys with --prefix", quote(selected))
+        } else {
+            return;
+        });
     }
 
     /// Checks the last line of an export, even if the first line is missing.

@@ -38,9 +38,10 @@ impl Total {
             Action::Move => Self::Move,
             Action::Delete => Self::Delete,
             Action::None => Self::None,
-            Action::KeepLeased | Action::KeepHidden => Self::Keep,
+            Action::KeepLeased | Action::KeepHidden | Action::OmitLeased => Self::Keep,
             Action::SkipOtherValue
             | Action::SkipOtherLease
+            | Action::SkipLeased
             | Action::SkipEndedLease
             | Action::SkipTooLarge
             | Action::SkipChanged => Self::Skip,
@@ -84,7 +85,9 @@ pub(super) struct Report {
     /// Whether the source has the TTL of a missing lease, which `--leases=grant` needs.
     can_grant: bool,
     /// Whether `--overwrite` would have let a skipped key be written.
-    needs_overwrite: bool,
+    pub(super) needs_overwrite: bool,
+    /// The flags that make this a dry run.
+    pub(super) dry_run_flags: &'static str,
 }
 
 impl Report {
@@ -98,6 +101,7 @@ impl Report {
             has_ended_lease: false,
             can_grant: false,
             needs_overwrite: false,
+            dry_run_flags: "--dry-run",
         }
     }
 
@@ -205,7 +209,7 @@ impl Report {
         let mut lines = vec![format!("{}: {}.", if is_dry_run { "Plan" } else { "Done" }, totals.join(", "))];
         if self.leased > 0 {
             let fate = match policy {
-                Policy::Keep => "Each key is deleted when its lease expires.",
+                Policy::Keep | Policy::Omit => "Each key is deleted when its lease expires.",
                 Policy::Grant => {
                     "A missing lease is granted with its full TTL. Each key is deleted when its lease expires."
                 }
@@ -228,7 +232,7 @@ impl Report {
             lines.push("This takes several transactions, so it is not atomic.".to_owned());
         }
         if is_dry_run && self.has_differences() {
-            lines.push("Nothing was written. Omit --dry-run to make these changes.".to_owned());
+            lines.push(format!("Nothing was written. Omit {} to make these changes.", self.dry_run_flags));
         }
         lines.join("\n")
     }
@@ -239,7 +243,8 @@ fn reason(step: &Step) -> String {
     let text = match step.action() {
         Action::Move if step.guard != 0 => "replaces an existing key",
         Action::None | Action::Create | Action::Overwrite | Action::Delete | Action::Move => "",
-        Action::KeepLeased => "has a lease",
+        Action::KeepLeased | Action::SkipLeased => "has a lease",
+        Action::OmitLeased => "not copied, because it has a lease in the source",
         Action::KeepHidden => "its file would be hidden",
         Action::SkipOtherValue => "exists with another value",
         Action::SkipOtherLease => "exists with another lease",

@@ -2,9 +2,14 @@
 
 use std::collections::VecDeque;
 
+use quorate_api::mvccpb::KeyValue;
+
 use super::Entry;
 use crate::failure::Result;
 use crate::guarded::TXN_BYTES;
+
+/// The intended size of the cluster's values for one round.
+pub(super) const READ_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
@@ -30,6 +35,10 @@ pub(super) enum Action {
     SkipTooLarge = 10,
     /// Another client has changed a key that was to be deleted or moved.
     SkipChanged = 11,
+    /// The key has a lease in the source, so `--prune` does not copy it.
+    OmitLeased = 12,
+    /// The key has a lease in the cluster, so `--prune` replaces it only with `--overwrite`.
+    SkipLeased = 13,
 }
 
 impl Action {
@@ -39,7 +48,7 @@ impl Action {
 
     /// Whether `--overwrite` would have let the key be written.
     pub(super) fn is_blocked_by_existing_key(self) -> bool {
-        matches!(self, Self::SkipOtherValue | Self::SkipOtherLease)
+        matches!(self, Self::SkipOtherValue | Self::SkipOtherLease | Self::SkipLeased)
     }
 }
 
@@ -52,11 +61,15 @@ pub(super) struct Step {
     /// The key's `mod_revision` when the action was chosen. It is 0 for a missing key, as in comparisons.
     #[prost(int64, tag = "3")]
     pub(super) guard: i64,
+    /// The size of the key's value at that time.
+    #[prost(uint64, tag = "4")]
+    found_bytes: u64,
 }
 
 impl Step {
-    pub(super) fn new(entry: Entry, action: Action, guard: i64) -> Self {
-        Self { entry, action: action.into(), guard }
+    pub(super) fn new(entry: Entry, action: Action, current: Option<&KeyValue>) -> Self {
+        let guard = current.map_or(0, |kv| kv.mod_revision);
+        Self { entry, action: action.into(), guard, found_bytes: current.map_or(0, |kv| kv.value.len() as u64) }
     }
 
     /// Returns the share of [`TXN_BYTES`] that the step needs. Each key is in both a comparison and a write.
@@ -77,13 +90,16 @@ impl<I: Iterator<Item = Result<Step>>> Rounds<I> {
     }
 
     /// Returns up to `max_keys` steps, which exceed [`TXN_BYTES`] only if there is just one. It is empty at the end.
-    pub(super) fn take(&mut self, max_keys: usize) -> Result<Vec<Step>> {
+    /// `found_bytes_max` limits the old values, which are read again if the round fails.
+    pub(super) fn take(&mut self, max_keys: usize, found_bytes_max: usize) -> Result<Vec<Step>> {
         let mut round = Vec::new();
         let mut bytes = 0;
+        let mut found_bytes = 0;
         while round.len() < max_keys {
             let Some(step) = self.queue.pop_front().map(Ok).or_else(|| self.rest.next()).transpose()? else { break };
             bytes += step.txn_bytes();
-            if bytes > TXN_BYTES && !round.is_empty() {
+            found_bytes += step.found_bytes as usize;
+            if (bytes > TXN_BYTES || found_bytes > found_bytes_max) && !round.is_empty() {
                 self.queue.push_front(step);
                 break;
             }

@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write};
 use serde::Serialize;
 
 use super::{Entry, FORMAT};
+use crate::history::{Filter, Keys};
 use crate::json::{self, Base64, Escapes, object};
 
 pub(super) struct Writer<'a> {
@@ -19,9 +20,11 @@ impl<'a> Writer<'a> {
         Self { out: BufWriter::with_capacity(64 << 10, out), keys: 0, leased: 0 }
     }
 
-    pub(super) fn header(&mut self, prefix: &[u8], revision: i64) -> io::Result<()> {
-        let (text, base64) = text_or_base64(prefix);
-        self.line(&object! { format: FORMAT, prefix?: text, prefix_base64?: base64, revision })
+    pub(super) fn header(&mut self, keys: &Keys, revision: i64) -> io::Result<()> {
+        let (text, base64) = text_or_base64(&keys.prefix);
+        // The mark stops `import --prune`. Release 0.5.0 refuses it, so it is omitted where the prefix has that effect.
+        let filtered = keys.filter != Filter::All && (keys.filter != Filter::Exact || keys.prefix.ends_with(b"/"));
+        self.line(&object! { format: FORMAT, prefix?: text, prefix_base64?: base64, filtered?, revision })
     }
 
     pub(super) fn entry(&mut self, Entry { key, value, lease, ttl, .. }: &Entry) -> io::Result<()> {

@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use super::trees::Tree;
-use super::{OnTerminal, Shell, fill, on_quorate, quoratectl};
+use super::{Going, OnTerminal, Shell, fill, on_quorate, quoratectl};
+use crate::cluster::relay::Relay;
 use crate::cluster::undo::intercept;
 
 /// Runs `line` through a relay, which runs the commands `meanwhile` before it passes on the first request with `text`.
@@ -47,15 +48,25 @@ pub(super) fn a_configuration_is_deployed_checked_promoted_and_rolled_back(shell
     asking.wait_for("Continue? [y/N] ");
     asking.type_in("y\n");
     assert_eq!(asking.finish().0, 0);
-    shell.ok(&format!("{check}; del staging/lock; del staging/.env"));
+    shell.ok(&format!("{check}; del staging/.env"));
 
     let before = tree.at("before.jsonl");
-    shell.ok(&format!("put prod/workers 10; put prod/legacy on; export prod/ --output={before}"));
+    let lease = shell.grant();
+    shell.ok(&format!("put prod/workers 10; put prod/legacy on; put prod/leader me --lease={lease}"));
+    shell.ok(&format!("export prod/ --output={before}; lease revoke {lease}"));
     let json = shell.ok("import --from-prefix=staging/ --dest-prefix=prod/ --prune --yes -w json");
-    assert!(json.ends_with("\"created\":1,\"overwritten\":1,\"deleted\":1,\"unchanged\":0,\"skipped\":0}\n"), "{json}");
+    assert!(
+        json.ends_with("\"created\":1,\"overwritten\":1,\"deleted\":1,\"unchanged\":0,\"kept\":1,\"skipped\":0}\n"),
+        "{json}"
+    );
     assert_eq!(shell.ok("get prod/ --prefix"), "prod/db/host\ndb1\r\n\nprod/workers\n20\n");
-    shell.ok(&format!("import {before} --dest-prefix=prod/ --prune --yes"));
+    shell.ok(&format!("import {before} --prefix=prod/ --prune --yes"));
     assert_eq!(shell.ok("get prod/ staging/"), "prod/legacy\non\nprod/workers\n10\nstaging-2/k\nv\n");
+
+    tree.write("config/lock", "stale");
+    shell.fails(&deploy, 1, "add --overwrite");
+    assert_eq!(shell.ok("get staging/lock"), "staging/lock\nv\n");
+    assert_eq!(shell.ok(&format!("{deploy} --overwrite; get staging/lock")), "staging/lock\nstale\n");
 }
 
 /// The server accepts only eight operations per transaction.
@@ -90,11 +101,28 @@ fn a_concurrent_write_fails_an_atomic_import_and_survives_a_large_prune() {
             let (code, _, error) = overtaken(shell, &import, "held-back", &format!("put {key} mine"));
             assert!(code == Some(10) && error.contains(&format!("another client has changed {key}")), "{error}");
         }
-        assert_eq!(shell.ok("get a/ --prefix"), "a/2\nmine\na/3\nmine\n");
+        let (code, _, error) = overtaken(shell, &import, "held-back", "put a/4 unplanned");
+        assert!(code == Some(10) && error.contains("has changed a key with the prefix a/"), "{error}");
+        assert_eq!(shell.ok("del a/4; get a/ --prefix"), "a/2\nmine\na/3\nmine\n");
 
         let (code, output, _) = overtaken(shell, &format!("{import} --max-txn-ops=1"), "held-back", "put a/3 newer");
         assert!(code == Some(1) && output.contains("skipped      a/3  (changed by another client)"), "{output}");
         assert_eq!(shell.ok("get a/ --prefix"), "a/1\nthe-largest-value\na/2\nheld-back\na/3\nnewer\n");
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn a_lost_reply_and_a_later_write_leave_the_outcome_unknown() {
+    let scenario = |shell: Shell| {
+        let tree = Tree::with(&[("1", "the-largest-value"), ("2", "held-back")]);
+        let relay = Relay::start(shell.directory(), "held-back");
+        let mut going = Going::start(&relay.endpoint, &["import", &tree.at(""), "--command-timeout=60s"]);
+        let mut request = relay.held();
+        request.deliver();
+        shell.ok("del 2");
+        request.disconnect_client();
+        assert_eq!(going.wait(), 12);
     };
     on_quorate(scenario, &[]);
 }
@@ -117,7 +145,7 @@ fn documents_and_filtered_exports_are_imported() {
         assert_eq!(shell.ok(&format!("import {} --dest-prefix=a/", tree.at("a.json"))), "Done: 4 unchanged.\n");
         assert_eq!(piped("a.yaml", &["--format=yaml", "--dest-prefix=a/"]), "Done: 4 unchanged.\n");
         assert!(piped("a.json", &[]).contains("add --format json"));
-        shell.fails(&format!("import {}", tree.at("twice.yml")), 3, "line 1: the key \"a/b\" appears for the second");
+        shell.fails(&format!("import {}", tree.at("twice.yml")), 3, "line 3: the key \"a/b\" appears for the second");
 
         let export = shell.ok("export a/");
         let lines = Vec::from_iter(export.lines());
@@ -175,12 +203,20 @@ fn prune_refuses_whatever_could_delete_too_much() {
         fill(shell, [("a/1", "v"), ("a/2", "v")]);
         let tree = Tree::with(&[("empty/.gitkeep", ""), ("empty.yaml", "{}"), ("one/1", "v")]);
         tree.write("part", shell.ok("get a/ --prefix --limit=1 -w json"));
+        for (name, line) in [("all", "export "), ("unslashed", "export a"), ("pattern", "export --pattern a/*1")] {
+            tree.write(name, shell.ok(line));
+        }
+        tree.write("lines", r#"{"key":"a/1","value":"v"}"#);
         let [empty, one, part] = ["empty", "one", "part"].map(|name| tree.at(name));
         for (source, code, expected) in [
-            (format!("{empty} --dest-prefix=a/"), 3, "without matching keys"),
-            (format!("{empty}.yaml --dest-prefix=a/"), 3, "without matching keys"),
-            ("--from-prefix=none/ --dest-prefix=a/".to_owned(), 3, "without matching keys"),
+            (format!("{empty} --dest-prefix=a/"), 3, "no matching keys"),
+            (format!("{empty}.yaml --dest-prefix=a/"), 3, "no matching keys"),
+            ("--from-prefix=none/ --dest-prefix=a/".to_owned(), 3, "no matching keys"),
             (format!("{part} --prefix=a/"), 3, "with --limit"),
+            (format!("{} --dest-prefix=a/", tree.at("all")), 3, "keys with --prefix"),
+            (format!("{} --dest-prefix=a/", tree.at("unslashed")), 3, "keys with --prefix"),
+            (format!("{} --prefix=a/", tree.at("pattern")), 3, "only the keys of a pattern"),
+            (format!("{} --prefix=a/", tree.at("lines")), 3, "add the last line"),
             (one.clone(), 128, "add --dest-prefix"),
             (format!("{one} --dest-prefix="), 128, "an empty prefix"),
             (format!("{one} --dest-prefix=a"), 128, "Write \"a/\""),
@@ -191,6 +227,10 @@ fn prune_refuses_whatever_could_delete_too_much() {
             shell.fails(&format!("import {source} --prune --yes"), code, expected);
         }
         assert_eq!(shell.ok("ls"), "      2  a/\n");
+        assert_eq!(shell.ok(&format!("import {} --prefix=a/ --prune", tree.at("all"))), "Done: 2 unchanged.\n");
+
+        fill(shell, [("a/3", "v")]);
+        shell.fails(&format!("import {one} --dest-prefix=a/ --prune --max-txn-ops=1"), 1, "too large to be atomic");
     };
     on_quorate(scenario, &[]);
 }

@@ -77,12 +77,16 @@ fn a_move_loses_no_concurrent_write() {
         fill(shell, [("a/1", "held-back"), ("a/2", "old"), ("a/3", "old")]);
         let (code, _, error) = overtaken(shell, "mv a/ b/", "held-back", "put a/2 new");
         assert!(code == Some(10) && error.contains("has changed a/2 or b/2"), "{error}");
-        assert_eq!(shell.ok("ls"), "      3  a/\n");
+        assert_eq!(overtaken(shell, "mv a/ b/", "held-back", "put a/4 new").0, Some(10));
+        assert_eq!(shell.ok("del a/4; ls"), "      3  a/\n");
 
         let (code, output, _) =
             overtaken(shell, "mv a/ b/ --max-txn-ops=2", "held-back", "put a/2 newer; put b/3 mine");
         assert!(code == Some(1) && output.ends_with("Done: 1 moved, 2 skipped.\n"), "{output}");
         assert_eq!(shell.ok("get a --from-key"), "a/2\nnewer\na/3\nold\nb/1\nheld-back\nb/3\nmine\n");
+
+        let (code, _, error) = overtaken(shell, "mv b/ c/ --max-txn-ops=2", "held-back", "put b/4 new");
+        assert!(code == Some(1) && error.contains("has left 1 key"), "{error}");
     };
     on_quorate(scenario, &[]);
 }

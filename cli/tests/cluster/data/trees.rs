@@ -51,17 +51,20 @@ impl Tree {
     }
 }
 
-/// Generates paths and contents. The name of a directory ends with `d`, and that of a file does not.
+/// Generates paths and contents. A name is often a file in one case, and a directory in the next.
 fn any_files() -> impl Strategy<Value = Vec<(PathBuf, Vec<u8>)>> {
     let mut pieces: Vec<&[u8]> = vec![b"a", b"b", b"-", b" ", b".x", b"0", b"\n", b"\\", b"*", b"%2f", "日".as_bytes()];
     if cfg!(target_os = "linux") {
         pieces.extend([&b"A"[..], b"\xff", b"\xc3"]);
     }
-    let name = vec(select(pieces), 1..3).prop_map(|pieces| pieces.concat());
-    let path = vec(name, 1..4).prop_map(|names| PathBuf::from(OsStr::from_bytes(&names.join(&b"d/"[..]))));
+    let name = prop_oneof![Just(vec![&b"a"[..]]), vec(select(pieces), 1..3)].prop_map(|pieces| pieces.concat());
+    let path = vec(name, 1..4).prop_map(|names| PathBuf::from(OsStr::from_bytes(&names.join(&b'/'))));
     let texts: Vec<&[u8]> = vec![b"", b"\xef\xbb\xbfa: 1\r\n", b"\xff\xfea\0", b"line\n"];
     let bytes = prop_oneof![select(texts).prop_map(<[u8]>::to_vec), vec(any::<u8>(), 0..200)];
-    vec((path, bytes), 1..30)
+    vec((path, bytes), 1..30).prop_map(|all| {
+        let is_directory = |path: &PathBuf| all.iter().any(|(other, _)| other != path && other.starts_with(path));
+        all.iter().filter(|(path, _)| !is_directory(path)).cloned().collect()
+    })
 }
 
 /// Each case replaces the keys and the files of the previous one, so both kinds of `--prune` are checked too.
@@ -85,7 +88,7 @@ pub(super) fn any_directory_survives_an_import_and_an_export(shell: Shell) {
 #[test]
 fn a_key_that_cannot_be_a_file_fails_the_export_before_any_write() {
     let scenario = |shell: Shell| {
-        let tree = Tree::with(&[("outside/file", "safe"), ("out/file", "mine"), ("out/directory/file", "mine")]);
+        let tree = Tree::with(&[("outside/file", "safe"), ("out/file", "mine"), ("out/directory/.file", "mine")]);
         symlink("../outside", tree.at("out/linked")).unwrap();
         symlink("../outside/file", tree.at("out/link")).unwrap();
         symlink("../outside/new", tree.at("out/dangling")).unwrap();
@@ -108,8 +111,7 @@ fn a_key_that_cannot_be_a_file_fails_the_export_before_any_write() {
             ("linked/file", "is a link"),
             ("link", "is a link"),
             ("dangling", "is a link"),
-            ("file/below", "is not a directory"),
-            ("directory", "is not a regular file"),
+            ("directory", "a directory with hidden files"),
         ];
         let keys = cases.iter().enumerate().flat_map(|(at, (key, _))| ["!", "!.", *key].map(|it| format!("{at}/{it}")));
         fill(shell, keys.map(|key| (key, "value")));
@@ -130,13 +132,16 @@ fn existing_files_are_replaced_and_deleted_only_on_request() {
         symlink("../outside", tree.at("out/link")).unwrap();
         fs::hard_link(tree.at("out/run.sh"), tree.at("outside/twin")).unwrap();
         fs::set_permissions(tree.at("out/run.sh"), Permissions::from_mode(0o755)).unwrap();
-        shell.ok("put a/run.sh new; put a/db/password secret");
+        shell.ok("put a/run.sh new; put a/db/password secret; put a/lock held --ttl=600");
         let export = format!("export a/ --output-dir={}", tree.at("out"));
         let before = tree.contents();
         shell.fails(&export, 1, "replace 1 file (run.sh). To allow that, add --overwrite");
         shell.fails(&format!("{export} --prune"), 1, "deletes 2 files (link, stale/file)");
         shell.fails(&format!("{} --prune --yes", export.replace("export a/", "export b/")), 1, "without keys");
         shell.fails(&export.replace("export a/", "export a"), 128, "ends with a slash");
+        let plan =
+            "create     db/password\noverwrite  run.sh\ndelete     link\ndelete     stale/file\nPlan: 2 to write";
+        assert!(shell.ok(&format!("{export} --prune --dry-run")).starts_with(plan));
         shell.fails("export a/ --prune", 128, "needs --output-dir");
         assert_eq!(tree.contents(), before);
 
@@ -153,6 +158,13 @@ fn existing_files_are_replaced_and_deleted_only_on_request() {
             ("outside/twin", "old"),
         ]);
         assert_eq!(tree.contents(), expected.contents());
+
+        fs::create_dir_all(tree.at("out/db/empty/too")).unwrap();
+        shell.ok("del a/ --prefix; put a/db file; put a/run.sh/below directory");
+        shell.fails(&format!("{export} --overwrite"), 1, "is a directory. Add --prune");
+        shell.ok(&format!("{export} --prune --yes"));
+        let read = |name| fs::read_to_string(tree.at(name)).unwrap();
+        assert_eq!(["out/db", "out/run.sh/below"].map(read), ["file", "directory"]);
     };
     on_quorate(scenario, &[]);
 }

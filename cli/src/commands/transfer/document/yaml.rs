@@ -97,11 +97,14 @@ impl<'a> Builder<'a> {
 
     fn fields(&mut self, depth: usize) -> Result<Fields> {
         let mut fields = Fields::new();
-        let mut merges = Vec::new();
+        let mut merged = None;
         loop {
             let (name, is_plain, line) = match self.next()? {
                 (Event::MappingEnd, _) => break,
-                (Event::Scalar(name, style, ..), line) => (name.into_owned(), style == ScalarStyle::Plain, line),
+                (Event::Scalar(name, style, _, tag), line) => {
+                    check_tag(tag.as_deref(), line)?;
+                    (name.into_owned(), style == ScalarStyle::Plain, line)
+                }
                 (_, line) => return Err(at_line(line, "a name must be text. Put quotes around a value with braces")),
             };
             // Text from a web page may have them. YAML would silently make them a part of the name.
@@ -111,13 +114,15 @@ impl<'a> Builder<'a> {
             let (event, value_line) = self.next()?;
             let value = self.node(event, value_line, depth)?;
             if is_plain && name == "<<" {
-                merges.push((value, line));
+                if merged.replace((value, line)).is_some() {
+                    return Err(at_line(line, "<< appears for the second time. Write <<: [*first, *second]"));
+                }
             } else {
                 check_new(&fields, &name).map_err(|problem| at_line(line, problem))?;
                 fields.insert(name, value);
             }
         }
-        for (value, line) in merges {
+        if let Some((value, line)) = merged {
             self.merge(&mut fields, &value).map_err(|problem| at_line(line, problem))?;
         }
         Ok(fields)
