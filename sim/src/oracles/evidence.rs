@@ -29,7 +29,7 @@ pub(crate) enum Clue {
     Revision(Revision),
     /// The latest entries and requests that concern this lease.
     Lease(LeaseId),
-    /// The check has waited since this time.
+    /// The check has waited, or counted, since this time.
     WaitedSince(Nanos),
 }
 

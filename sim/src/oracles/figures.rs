@@ -3,6 +3,7 @@
 //! The measurement ends with the faults. It begins with the first acknowledged write, so that the start of the cluster does
 //! not count as a pause. If a fault comes before that write, it begins with that fault.
 
+use super::evidence::Clue;
 use super::{Class, Oracle, Violation};
 use crate::devices::time::{MILLI, Nanos, format_seconds};
 use crate::plan::schedule::expectation::{Expectation, Figure};
@@ -91,13 +92,13 @@ impl Figures {
             self.measurements().into_iter().find(Measurement::is_missed)?;
         let text = format!("{}, but the scenario has `{}`", figure.format(value), expectation?);
         let with_times = |times: &[Nanos]| match times {
-            [] => (text.clone(), self.end),
-            [only] => (format!("{text}\nat {}", format_seconds(*only)), *only),
+            [] => (text.clone(), None, self.end),
+            [only] => (format!("{text}\nat {}", format_seconds(*only)), Some(*only), *only),
             [first, .., last] => {
-                (format!("{text}\nfrom {} to {}", format_seconds(*first), format_seconds(*last)), *last)
+                (format!("{text}\nfrom {} to {}", format_seconds(*first), format_seconds(*last)), Some(*first), *last)
             }
         };
-        let (text, at) = match figure {
+        let (text, since, at) = match figure {
             Figure::WritePause => with_times(&self.longest_pause()),
             Figure::WriteLatency => with_times(&[]),
             Figure::FailedCalls => with_times(&self.failed_calls),
@@ -111,7 +112,7 @@ impl Figures {
             Figure::LostLeases => Oracle::LostLeases.violation(text),
             Figure::LeaderChanges => Oracle::LeaderChanges.violation(text),
         };
-        Some((violation.with_class(Class::MissedExpectation), at))
+        Some((violation.with_class(Class::MissedExpectation).involving(since.map(Clue::WaitedSince)), at))
     }
 
     fn value(&self, figure: Figure) -> u64 {
@@ -175,6 +176,7 @@ mod tests {
         assert_eq!(measured("", &[1, 4, 7]).first_miss(), None);
         let (violation, at) = measured("", &[1, 3, 7]).first_miss().unwrap();
         assert_eq!((violation.class(), at), (Class::MissedExpectation, 7 * SECOND));
+        assert_eq!(violation.evidence, [Clue::WaitedSince(3 * SECOND)]);
         assert_eq!(
             violation.to_string(),
             "write-pause: 4s, but the scenario has `expect write-pause<4s`\nfrom 3.000 s to 7.000 s"

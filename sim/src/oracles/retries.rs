@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::{LeaseId, LogIndex};
 
+use super::evidence::Clue;
 use super::liveness::unfinished_level_raise;
 use super::{Oracle, Oracles, Violation};
 use crate::devices::name::Name;
@@ -29,6 +30,18 @@ enum Step {
     Rebuild,
     Level,
     Expiry(LeaseId),
+}
+
+impl Step {
+    fn clue(self) -> Option<Clue> {
+        match self {
+            Self::CatchUp(member) | Self::Publication(member) | Self::FirstEntry(member) | Self::QuotaAlarm(member) => {
+                Some(Clue::Member(member))
+            }
+            Self::Expiry(lease) => Some(Clue::Lease(lease)),
+            Self::Membership | Self::Rebuild | Self::Level => None,
+        }
+    }
 }
 
 /// Steps, each with a description.
@@ -51,10 +64,11 @@ impl Oracles {
             owed.retain(|step, _| before.contains_key(step));
         }
         if is_late && !owed.is_empty() {
+            let clues = Vec::from_iter(owed.keys().filter_map(|step| step.clue()).chain([Clue::WaitedSince(began)]));
             let (waited, steps) = ((now - began) / MILLI, Vec::from_iter(owed.into_values()).join("\n  "));
-            return Err(
-                Oracle::Retries.suspicion(format!("the cluster has been quiet for {waited} ms, but:\n  {steps}"))
-            );
+            return Err(Oracle::Retries
+                .suspicion(format!("the cluster has been quiet for {waited} ms, but:\n  {steps}"))
+                .involving(clues));
         }
         let is_done = owed.is_empty();
         self.retries.0 = Some((commit, owed));

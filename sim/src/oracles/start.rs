@@ -10,6 +10,7 @@ use quorate_etcd::config_error::ConfigError;
 use quorate_member::peer::applicant::Mismatch;
 use quorate_member::peer::flags::{ClusterState, StartFlags, texts};
 
+use super::evidence::Clue;
 use super::membership::Membership;
 use super::{Oracle, Verdict, Violation};
 use crate::devices::name::Name;
@@ -21,7 +22,11 @@ use crate::plan::addresses::initial_member_id;
 /// Checks that the flags were accepted. The simulated operator lists each member of a new cluster correctly, and any other list
 /// may be outdated.
 pub(crate) fn check_flags(machine: usize, parsed: Result<CommandLine, ConfigError>) -> Result<CommandLine, Violation> {
-    parsed.map_err(|error| Oracle::Start.violation(format!("{} rejects its flags: {}", Name(machine), error.message)))
+    parsed.map_err(|error| {
+        Oracle::Start
+            .violation(format!("{} rejects its flags: {}", Name(machine), error.message))
+            .involving([Clue::Member(machine)])
+    })
 }
 
 /// A process without a log that asks the running cluster who it is.
@@ -67,7 +72,9 @@ impl Applicant<'_> {
             _ => return Ok(()),
         };
         let (machine, flags) = (Name(self.machine), self.flags);
-        Err(Oracle::Start.violation(format!("a process on {machine} {problem}. Its flags are {flags:?}")))
+        Err(Oracle::Start
+            .violation(format!("a process on {machine} {problem}. Its flags are {flags:?}"))
+            .involving([Clue::Member(self.machine)]))
     }
 
     /// Whether a listed peer has the record of `own`, and nothing contradicts it. `records` are those with the process's URLs on
@@ -127,14 +134,16 @@ pub(crate) fn check_force(
         false if has_quorum && is_original => "would force a new cluster, although the other members run with a quorum",
         _ => return Ok(()),
     };
-    Err(Oracle::Start.violation(format!("{} {problem}", Name(machine))))
+    Err(Oracle::Start.violation(format!("{} {problem}", Name(machine))).involving([Clue::Member(machine)]))
 }
 
 /// Checks that the start of `process` has expelled no member that the cluster still has, as a leftover flag could.
 pub(crate) fn check_nobody_expelled(env: &Env, membership: &Membership, machine: usize, process: &Process) -> Verdict {
     let stays = |id: &&NodeId| !membership.is_removed(**id) && !env.requested_removals.contains(&Some(**id));
     match membership.latest().keys().filter(stays).find(|id| process.refuses(**id)) {
-        Some(id) => Err(Oracle::Start.violation(format!("the start of {} removes {id:?}", Name(machine)))),
+        Some(id) => Err(Oracle::Start
+            .violation(format!("the start of {} removes {id:?}", Name(machine)))
+            .involving([Clue::Member(machine), Clue::MemberId(*id)])),
         None => Ok(()),
     }
 }

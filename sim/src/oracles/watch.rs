@@ -112,7 +112,6 @@ fn event(event: &mvccpb::Event) -> watch::Event {
     }
 }
 
-/// A notification as short text, without keys and values.
 /// Returns the first revision that a notification tells about.
 fn clue(notification: &Notification) -> Clue {
     Clue::Revision(match notification {
@@ -125,6 +124,7 @@ fn clue(notification: &Notification) -> Clue {
     })
 }
 
+/// A notification as short text, without keys and values.
 fn brief(notification: &Notification) -> String {
     match notification {
         Notification::Created { from, header } => format!("created at {header}, from {from:?}"),

@@ -149,9 +149,10 @@ impl View<'_> {
         self.events.extend(log.iter().map(|line| Event::new(line.at, Kind::Log, line.source.clone(), &line.text)));
         let changes = changes::events(self);
         self.events.extend(changes);
-        self.add_conditions(violation.map(|(_, at)| *at));
+        self.add_conditions(self.focus.waited_since.or(violation.map(|(_, at)| *at)));
         if let Some(since) = self.focus.waited_since {
-            let event = Event::new(since, Kind::Fault, "simulator".into(), "The check begins to wait");
+            let event =
+                Event::new(since, Kind::Fault, "simulator".into(), "The time that the failed check measures begins");
             self.events.push(Event { mark: Mark::Key, ..event });
         }
         for event in &mut self.events {
@@ -252,12 +253,13 @@ impl View<'_> {
         event
     }
 
-    /// Adds an event for each new condition of a member. A crash has its own event.
-    fn add_conditions(&mut self, violation: Option<Nanos>) {
+    /// Adds an event for each new condition of a member. A crash has its own event. A lack of progress makes key events
+    /// of the bad conditions that last until the time `since` or longer.
+    fn add_conditions(&mut self, since: Option<Nanos>) {
         for (member, spans) in self.spans.iter().enumerate() {
             for same in spans.chunk_by(|one, other| one.has_condition_of(other)) {
                 let (first, until) = (&same[0], same[same.len() - 1].until);
-                let lasts = violation.is_some_and(|at| until >= at) && first.condition != Condition::Healthy;
+                let lasts = since.is_some_and(|since| until >= since) && first.condition != Condition::Healthy;
                 let is_key = lasts && self.focus.is_about_progress && first.condition != Condition::Absent;
                 if first.condition <= Condition::Down && !is_key {
                     continue;

@@ -10,7 +10,7 @@ use crate::devices::time::Nanos;
 use crate::env::states::{EntryId, LogEntry, States};
 use crate::env::timeline::{TimedEvent, Timeline, TimelineEvent};
 use crate::oracles::evidence::Clue;
-use crate::oracles::{Oracle, Violation};
+use crate::oracles::{Class, Oracle, Violation};
 
 /// The most entries, and the most requests, that a lease or a revision marks.
 const MARKS_PER_CLUE_MAX: usize = 3;
@@ -28,7 +28,7 @@ pub(super) struct Focus {
     /// Each call as its client and its number.
     pub(super) calls: BTreeSet<(usize, u64)>,
     pub(super) waited_since: Option<Nanos>,
-    /// The violation is a lack of progress, so the members that are unwell at its time matter.
+    /// The violation is a lack of progress, so the members that are unwell during the wait matter.
     pub(super) is_about_progress: bool,
 }
 
@@ -39,8 +39,10 @@ impl Focus {
         if timeline.events.iter().any(|it| it.at <= at && matches!(it.event, TimelineEvent::TrialFailed { .. })) {
             return focus;
         }
-        focus.is_about_progress =
-            matches!(violation.kind(), Some(Oracle::Liveness | Oracle::Availability | Oracle::Load | Oracle::Idle));
+        focus.is_about_progress = matches!(
+            violation.kind(),
+            Some(Oracle::Liveness | Oracle::Availability | Oracle::Load | Oracle::Idle | Oracle::Retries)
+        ) || violation.class() == Class::MissedExpectation;
         let past = Past {
             states,
             entries: &states.entries[..states.entries.partition_point(|entry| entry.first_seen <= at)],
