@@ -19,7 +19,7 @@ use quorate_core::raft::{Body, Message, Role, Status};
 use quorate_core::replica::PeerMessage;
 use quorate_core::rng::Rng;
 
-use self::topics::topics_of;
+use self::topics::Topics;
 use crate::devices::network::LinkSelector;
 use crate::devices::reseed::reseeded;
 use crate::devices::time::{MICRO, Nanos, SECOND};
@@ -139,11 +139,16 @@ impl LossyRequests {
         if self.rules.is_empty() {
             return true;
         }
-        let Some(rule) = self.draw_rule(now, &topics_of(summary, &frame.bytes)) else { return true };
+        let topics = Topics::of_frame(summary, &frame.bytes);
+        let Some(rule) = self.draw_rule(now, topics) else { return true };
         env.trace.event(now, Kind::Fault, from, rule.fate as u64, &[], || {
             format!("its next frame meets the fate {}", rule.fate)
         });
-        disturb(env, (from, to), (now + env.setup.knobs.election).min(rule.until));
+        // The original of a duplicate arrives on time.
+        if rule.fate != Fate::Duplicate && topics.concern_recovery() {
+            let link = Disturbed::Links(LinkSelector { from: Some(from), to: Some(to) });
+            env.disturbances.record(now, link, (now + env.setup.knobs.election).min(rule.until));
+        }
         match rule.fate {
             Fate::Drop => env.situations.note(Situation::LostRequest),
             Fate::Refuse => env.restart_sidecar(now, to, env.setup.knobs.heartbeat, |member| member == from),
@@ -175,7 +180,7 @@ impl LossyRequests {
         };
         let key = (call.client, call.call);
         let topic = tool_on(call.client).filter(|_| !self.delayed_calls.contains(&key));
-        let Some(rule) = self.draw_rule(now, topic.as_slice()) else { return Some(event) };
+        let Some(rule) = self.draw_rule(now, Topics::from_iter(topic)) else { return Some(event) };
         let passed = match rule.fate {
             // No connection repeats a call. The tool does that itself, if the call has an effect but no answer.
             Fate::Duplicate if !is_answer => return Some(event),
@@ -198,12 +203,12 @@ impl LossyRequests {
     }
 
     /// Returns the rule that hits a message with these topics, if one does.
-    fn draw_rule(&mut self, now: Nanos, topics: &[Topic]) -> Option<Rule> {
+    fn draw_rule(&mut self, now: Nanos, topics: Topics) -> Option<Rule> {
         if topics.is_empty() {
             return None;
         }
         self.rules.retain(|rule| now < rule.until);
-        let mut rules = self.rules.iter().filter(|rule| rule.topic == Topic::All || topics.contains(&rule.topic));
+        let mut rules = self.rules.iter().filter(|rule| rule.topic == Topic::All || topics.contains(rule.topic));
         rules.find(|rule| self.rng.chance(rule.percent, 100)).copied()
     }
 
@@ -223,14 +228,6 @@ fn deliver(env: &mut Env, sent: Nanos, at: Nanos, message: Event) -> bool {
     if env.is_healed || at >= env.setup.duration.min(sent + DELAY_MAX) {
         return false;
     }
-    if let Event::Frame { from, to, .. } = message {
-        disturb(env, (from, to), at + 1);
-    }
     env.events.push(at, queue::NEMESIS, message);
     true
-}
-
-fn disturb(env: &mut Env, (from, to): (usize, usize), until: Nanos) {
-    let link = LinkSelector { from: Some(from), to: Some(to) };
-    env.disturbances.record(env.events.now(), Disturbed::Links(link), until);
 }

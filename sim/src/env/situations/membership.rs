@@ -68,8 +68,8 @@ impl Env {
         let is_ahead = |other: &Raft| {
             let (ours, theirs) = (&own.status().config, &other.status().config);
             let is_same =
-                ours.voters.keys().eq(theirs.voters.keys()) && ours.learners.keys().eq(theirs.learners.keys());
-            own.config_index() < other.config_index() && other.config_index() <= other.status().commit && !is_same
+                || ours.voters.keys().eq(theirs.voters.keys()) && ours.learners.keys().eq(theirs.learners.keys());
+            own.config_index() < other.config_index() && other.config_index() <= other.status().commit && !is_same()
         };
         (0..self.machines.len()).filter_map(|other| self.raft_of(other)).any(is_ahead)
     }

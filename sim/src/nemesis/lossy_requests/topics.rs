@@ -11,20 +11,47 @@ use quorate_core::replica::{LeaderReply, LeaderRequest, PeerMessage};
 use crate::env::frames::Summary;
 use crate::plan::schedule::Topic;
 
-/// Returns the topics of a frame. Forwarded proposals can have several, and the replication of the log has none.
-pub(super) fn topics_of(summary: &Summary, bytes: &Bytes) -> Vec<Topic> {
-    match summary {
-        Summary::Append => Vec::new(),
-        Summary::Chunk(_) => vec![Topic::Snapshots],
-        Summary::Short(message) => Vec::from_iter(of_message(message)),
-        Summary::Forward | Summary::Other => match codec::decode(bytes.clone()) {
-            Ok(PeerMessage::Forward { commands, .. }) => {
-                let proposals = commands.into_iter().filter_map(|command| codec::decode(command.0).ok());
-                proposals.map(|proposal| of_proposal(&proposal)).collect()
-            }
-            Ok(message) => Vec::from_iter(of_message(&message)),
-            Err(_) => Vec::new(),
-        },
+/// A set of topics, as a bit mask.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Topics(u32);
+
+impl FromIterator<Topic> for Topics {
+    fn from_iter<I: IntoIterator<Item = Topic>>(topics: I) -> Self {
+        Self(topics.into_iter().fold(0, |mask, topic| mask | 1 << topic as u32))
+    }
+}
+
+impl Topics {
+    /// Returns the topics of a frame. Forwarded proposals can have several, and the replication of the log has none.
+    pub(super) fn of_frame(summary: &Summary, bytes: &Bytes) -> Self {
+        match summary {
+            Summary::Append => Self::default(),
+            Summary::Chunk(_) => Self::from_iter([Topic::Snapshots]),
+            Summary::Short(message) => Self::from_iter(of_message(message)),
+            Summary::Forward | Summary::Other => match codec::decode(bytes.clone()) {
+                Ok(PeerMessage::Forward { commands, .. }) => {
+                    let proposals = commands.into_iter().filter_map(|command| codec::decode(command.0).ok());
+                    proposals.map(|proposal| of_proposal(&proposal)).collect()
+                }
+                Ok(message) => Self::from_iter(of_message(&message)),
+                Err(_) => Self::default(),
+            },
+        }
+    }
+
+    pub(super) fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub(super) fn contains(self, topic: Topic) -> bool {
+        self.0 & 1 << topic as u32 != 0
+    }
+
+    /// Whether members need such messages to detect a problem or to recover from it. The oracles that set deadlines for
+    /// that must know if one is lost, and still apply if any other is.
+    pub(super) fn concern_recovery(self) -> bool {
+        let needed = [Topic::Alarms, Topic::Hashes, Topic::Snapshots, Topic::Space, Topic::Handovers, Topic::Votes];
+        self.0 & Self::from_iter(needed).0 != 0
     }
 }
 

@@ -35,7 +35,7 @@ impl Audit {
 impl Window<'_> {
     /// Checks the end of a stream whose previous chunk was read after entry `since`.
     pub(super) fn check_stream_end(&self, since: LogIndex, answer: &Result<Bytes, Status>) -> Result<(), String> {
-        let denials = [Error::PermissionDenied, Error::InvalidAuthToken, Error::UserEmpty];
+        let denials = [Error::PermissionDenied, Error::InvalidAuthToken, Error::UserEmpty, Error::AuthOldRevision];
         match answer {
             Ok(bytes) => {
                 let Some(last) = wire::message::<pb::RangeResponse>(bytes.clone()).kvs.pop() else { return Ok(()) };
@@ -51,7 +51,7 @@ impl Window<'_> {
                 let has_changed = (before.changes, before.enabled) != (after.changes, after.enabled);
                 if has_changed { Ok(()) } else { Err("no user or role has changed since the previous chunk".into()) }
             }
-            Err(_) => Ok(()),
+            Err(status) => self.check_denial(status),
         }
     }
 }

@@ -19,7 +19,7 @@ impl Setup {
     pub(super) fn draw_focus(&mut self, keeps_fault: bool) {
         let rng = &mut named_stream(self.seed, "membership-focus");
         let has_old_build = self.first_level() < FEATURE_LEVEL;
-        let is_drawn = rng.chance(if has_old_build { 3 } else { 1 }, 3);
+        let is_drawn = rng.chance(if has_old_build { 2 } else { 1 }, 3);
         // Administrators exclude stragglers and late starts, and a small disk needs its own faults.
         if !is_drawn || self.has_outage() || self.late_start.is_some() || self.small_disks.is_some() {
             return;
@@ -33,12 +33,19 @@ impl Setup {
         if !keeps_fault {
             self.duration = self.duration.max(10 * SECOND);
         }
-        self.schedule.retain(|it| it.at >= JOINED && !matches!(it.fault, Fault::Upgrade { .. }) && rng.chance(1, 3));
+        self.schedule.retain(|it| match it.fault {
+            Fault::Upgrade { .. } => !has_old_build,
+            _ => it.at >= JOINED && rng.chance(1, 3),
+        });
+        // Few drawn upgrades of a short run are complete, so a learner would seldom see the level rise.
         if has_old_build {
             let level = BASELINE.0.max(self.first_level().0 + 1);
-            let upgrade =
-                |member| (JOINED + member as u64 * 300 * MILLI, Fault::Upgrade { member, level, down: 100 * MILLI });
-            self.add_faults((0..self.machines()).map(upgrade).collect());
+            let (machines, first) = (self.machines(), below(rng, self.machines()));
+            let upgrade = |turn: usize| {
+                let fault = Fault::Upgrade { member: (first + turn) % machines, level, down: 100 * MILLI };
+                (JOINED + turn as u64 * 300 * MILLI, fault)
+            };
+            self.add_faults((0..machines).map(upgrade).collect());
         }
     }
 }

@@ -4,6 +4,7 @@
 //! wake-up or a missing retry, because the next request repairs it. Most seeds therefore get a *short* run.
 
 use super::faults::draw_schedule;
+use super::parts::Part;
 use super::{Choices, Classes, Setup, Stream, pick, restores, small_disks, stream};
 use crate::devices::time::{MICRO, MILLI, Nanos, SECOND};
 use crate::plan::schedule::{Fault, ScheduledFault};
@@ -34,6 +35,10 @@ impl Setup {
         let mut setup = if is_steady { steady } else { steady.shortened() };
         if !is_steady && choices.faults.is_none() && !choices.skips_fsync {
             setup.draw_focus(setup.keeps_fault());
+        }
+        // This class needs administrators, who exclude stragglers.
+        if choices.faults.is_some_and(|faults| faults.lag_members && !faults.straggler) {
+            setup.switch(Part::Admins, true);
         }
         if choices.has_small_disks && choices.faults.is_none_or(|faults| faults.disk_full) {
             setup.schedule_disk_pressure(choices.faults.unwrap_or_else(Classes::all));
