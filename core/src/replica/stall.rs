@@ -60,13 +60,15 @@ pub struct Stall {
 pub(super) struct Stalls {
     log: Progress,
     apply: Progress,
+    /// The last entry that the applier's current batch may have.
+    batch_end: LogIndex,
     episode: Option<Episode>,
 }
 
 crate::at_rest! {
     Stalls {
         temporary: episode;
-        lasting: log, apply;
+        lasting: log, apply, batch_end;
     }
 }
 
@@ -85,8 +87,6 @@ struct Episode {
     /// When the member was last late.
     late_at: Instant,
     has_stalled: bool,
-    /// The applied index at which the applier became late, and the last entry that its batch may have.
-    batch: Option<(LogIndex, LogIndex)>,
     next_question: Instant,
     /// The voters that have answered since the latest question.
     answers: BTreeSet<NodeId>,
@@ -123,13 +123,7 @@ impl Progress {
 
 impl Episode {
     fn new(stage: Stage, now: Instant) -> Self {
-        let answers = BTreeSet::new();
-        Self { stage, late_at: now, has_stalled: false, batch: None, next_question: now, answers, quorum: None }
-    }
-
-    /// Whether a voter that has `applied` this index is still busy with the entries that make this member late.
-    fn is_shared_by(&self, applied: LogIndex) -> bool {
-        self.stage == Stage::Apply && self.batch.is_some_and(|(_, last)| applied < last)
+        Self { stage, late_at: now, has_stalled: false, next_question: now, answers: BTreeSet::new(), quorum: None }
     }
 }
 
@@ -191,9 +185,10 @@ impl Replica {
 
     /// Handles [`PeerMessage::Well`].
     pub(super) fn on_well(&mut self, from: NodeId, applied: LogIndex) {
-        let Some(episode) = self.stalls.episode.as_mut().filter(|episode| !episode.is_shared_by(applied)) else {
-            return;
-        };
+        let Some(episode) = &mut self.stalls.episode else { return };
+        if episode.stage == Stage::Apply && applied < self.stalls.batch_end {
+            return; // The voter is still busy with the same entries.
+        }
         episode.answers.insert(from);
         if self.raft.is_quorum_of(&episode.answers) {
             let first = Quorum { first: self.now, latest: self.now, clients: Clients::Served };
@@ -209,9 +204,12 @@ impl Replica {
         let due = self.raft.status().commit.min(self.raft.durable());
         // A member with a diverged or lost state applies nothing, and serves no clients anyway.
         let applied = if self.is_diverged() { due } else { self.applied };
-        let Stalls { log, apply, episode } = &mut self.stalls;
+        let Stalls { log, apply, batch_end, episode } = &mut self.stalls;
         log.observe(now, persisted.0, issued.0);
         apply.observe(now, applied.0, due.0);
+        if apply.waited(now) < period {
+            *batch_end = due;
+        }
 
         let waited = log.waited(now).max(apply.waited(now));
         if waited < period {
@@ -222,9 +220,6 @@ impl Replica {
         let episode = episode.get_or_insert_with(|| Episode::new(stage, now));
         episode.stage = stage;
         episode.late_at = now;
-        if episode.batch.is_none_or(|(before, _)| before != applied) {
-            episode.batch = Some((applied, due));
-        }
         episode.has_stalled |= waited >= STALL_PERIODS * period;
     }
 

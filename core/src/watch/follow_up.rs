@@ -51,6 +51,13 @@ impl FollowUps {
         self.watchers.entry(id).and_modify(|awaiting| awaiting.known = revision);
     }
 
+    /// Records that a watcher has caught up, because it may have missed the latest round.
+    pub(super) fn note_synced(&mut self, id: WatcherId) {
+        if self.watchers.contains_key(&id) {
+            self.revision = Revision(0);
+        }
+    }
+
     pub(super) fn remove(&mut self, id: WatcherId) {
         self.watchers.remove(&id);
     }

@@ -56,6 +56,10 @@ pub struct Changes {
     pub(super) events: Vec<RevisionEvents>,
     /// The revisions with deletes that `events` does not list, in ascending order.
     incomplete: Vec<Revision>,
+    /// The store's revision after the batch.
+    revision: Revision,
+    /// The compacted revision after the batch.
+    compacted: Revision,
 }
 
 impl Changes {
@@ -64,13 +68,14 @@ impl Changes {
         let events = core::mem::take(&mut batch.events);
         let is_incomplete = |revision: &Revision| batch.tombstones.as_ref().is_some_and(|it| it.count(*revision) > 0);
         let incomplete = events.iter().map(|listed| listed.revision).filter(is_incomplete).collect();
-        Self { events, incomplete }
+        Self { events, incomplete, revision: batch.applied.revision, compacted: batch.applied.compacted }
     }
 
-    /// Estimates the memory of the events in bytes.
+    /// Estimates the memory of these changes in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.events.iter().flat_map(|revision| &revision.events).map(event_bytes).sum()
+        size_of::<Self>() as u64
+            + self.events.iter().flat_map(|revision| &revision.events).map(event_bytes).sum::<u64>()
     }
 
     pub(super) fn is_large(
@@ -204,7 +209,7 @@ impl WatchHub {
     }
 
     /// Handles a batch as [`Input::Published`] does, but within the hub's [`RevisionLimits`], and without a catch-up pass.
-    /// `view` and `rows` must be the state directly after the batch.
+    /// `view` and `rows` must be a state that includes the batch, and no later compaction.
     pub fn publish(&mut self, now: Instant, mut changes: Changes, view: &View, rows: &dyn Rows, out: &mut Vec<Output>) {
         let (state, mut small) = (State { view, rows }, Vec::with_capacity(changes.events.len()));
         self.now = now;
@@ -220,7 +225,7 @@ impl WatchHub {
             // The ring must have every event of its revisions.
             self.ring.reset(self.revision);
         }
-        let rest = Input::Published { revision: view.revision(), compacted: view.compacted(), events: small };
+        let rest = Input::Published { revision: changes.revision, compacted: changes.compacted, events: small };
         self.step_without_pass(now, rest, &state, out);
     }
 

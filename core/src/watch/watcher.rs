@@ -149,6 +149,7 @@ impl WatchHub {
                 assert!(next > self.revision, "watcher {id:?} is behind: {next} of {}", self.revision);
                 watcher.unbatched = Knob::WatchUnbatchedRevisions.or(UNBATCHED_REVISIONS);
                 self.index.insert(&watcher.range, id);
+                self.follow_ups.note_synced(id);
                 self.give_up_turn(id);
                 return;
             }

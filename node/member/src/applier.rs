@@ -30,6 +30,7 @@ pub use self::read::HistoryRead;
 pub(crate) use self::read::read_chunk;
 use self::reclaim::{Reclaim, Usage};
 use self::transfer::SnapshotReader;
+pub use self::watch_queue::KEPT_STATES_MAX;
 use self::watch_queue::WatchQueue;
 use crate::backend::{Backend, BackendError, Backends};
 use crate::space;
@@ -578,6 +579,9 @@ impl<B: Backends> Applier<B> {
         if !batch.sessions.is_empty() {
             self.sessions.lock().expect("no holder panics").apply(now, &batch.sessions);
         }
+        if batch.applied.compacted > floor {
+            self.keep_state_for_watchers();
+        }
         self.publish(effects);
         self.compacting |= batch.applied.compacted > floor || self.store.is_sweeping();
         self.reclaim.v2_changed(v2_index, self.published.view.v2().index());
@@ -631,7 +635,7 @@ impl<B: Backends> Applier<B> {
 
     fn unload(&mut self, effects: &mut io::Effects<Snap<B>>) {
         self.store.unload();
-        self.watch_queue.skip_batches();
+        self.watch_queue.release_states();
         self.publish(effects);
     }
 
@@ -665,7 +669,7 @@ impl<B: Backends> Applier<B> {
         self.reclaim = Reclaim::default();
         self.publish(effects);
         self.backends.retain(generation)?;
-        self.watch_queue.push_replaced(&self.published);
+        self.watch_queue.skip_batches();
         self.serve_watchers(now, effects);
         effects.driver.push(replica::io::Input::Restored {
             index,

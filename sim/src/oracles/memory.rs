@@ -4,6 +4,7 @@
 use quorate_core::LogIndex;
 use quorate_core::entry::{Entry, Payload};
 use quorate_core::raft::{Raft, Role};
+use quorate_member::applier::KEPT_STATES_MAX;
 
 use super::{Oracle, Verdict};
 use crate::devices::name::Name;
@@ -63,7 +64,7 @@ pub(crate) fn check_budget(member: usize, process: &Process) -> Verdict {
         .map_or(Ok(()), |what| Err(Oracle::Memory.suspicion(format!("{member} {what}", member = Name(member)))))
 }
 
-/// Checks the number of row versions that an idle applier keeps open. It is not idle while batches can wait for its lent hub.
+/// Checks the number of row versions that an idle applier keeps open. Batches that wait for its lent hub may keep a few more.
 ///
 /// # Errors
 /// It keeps more than the published version, those of running backups and, on a leader, the versions in snapshots for current and former
@@ -71,6 +72,6 @@ pub(crate) fn check_budget(member: usize, process: &Process) -> Verdict {
 pub(crate) fn check_versions(member: usize, process: &Process, versions: usize, machines: usize) -> Verdict {
     let needed = if process.status().role == Role::Leader { 2 * machines } else { 1 };
     let needed = needed + process.space.backups.len();
-    let is_idle = process.hub().is_some();
-    if versions <= needed || !is_idle { Ok(()) } else { leak(member, &format!("{versions} versions of its rows")) }
+    let needed = needed + if process.hub().is_some() { 0 } else { KEPT_STATES_MAX };
+    if versions <= needed { Ok(()) } else { leak(member, &format!("{versions} versions of its rows")) }
 }

@@ -92,7 +92,7 @@ impl<B: Backends> Applier<B> {
 
     /// Publishes the current state without its index. The next batch publishes the index again.
     pub(super) fn withdraw_index(&mut self, effects: &mut io::Effects<Snap<B>>) {
-        self.watch_queue.skip_batches();
+        self.watch_queue.release_states();
         let state = publish(&self.store, self.backend.snapshot(), &self.sessions);
         self.published = Arc::new(Published { view: state.view.without_index(), ..state });
         effects.published = Some(Arc::clone(&self.published));

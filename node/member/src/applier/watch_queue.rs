@@ -1,7 +1,9 @@
 //! The inputs that wait for the watch hub, in the order in which the applier has seen them.
 //!
-//! The applier runs the hub itself as long as that needs no disk. Otherwise it *lends* the hub with this queue to another
-//! thread, and fills a new queue until the hub returns. No write therefore waits for a watcher's read.
+//! The applier runs the hub itself as long as that needs no disk. Otherwise it *lends* the hub with the front of this queue to
+//! another thread, and keeps queueing until the hub returns. No write therefore waits for a watcher's read.
+//!
+//! A queued batch holds only its events. Its previous values are read from the newest state, unless a compaction follows it.
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -15,8 +17,10 @@ use quorate_core::{Instant, reach};
 
 use super::Published;
 
-/// The estimated memory of the parts of the index that only a queued batch's state keeps alive.
-const STATE_BYTES: u64 = 8 << 10;
+/// The queue keeps the states from before at most this many compactions.
+pub const KEPT_STATES_MAX: usize = 4;
+/// The hub is lent with at most this many steps, because its responses leave only when it returns.
+const LENT_STEPS_MAX: usize = 32;
 
 /// The inputs that the hub has not seen yet.
 #[derive(Debug)]
@@ -26,13 +30,15 @@ pub(super) struct WatchQueue<S> {
     history: Option<(watch::Input, Unserved)>,
     /// The memory of the batches in `steps`.
     bytes: u64,
+    /// Whether this is only the front of a queue, so that the hub does not reach the newest state.
+    is_partial: bool,
     /// Whether the hub skips all batches up to the newest state. Its watchers then catch up from the history.
     skips_batches: bool,
 }
 
 quorate_core::at_rest! {
     WatchQueue<S: Rows> {
-        temporary: steps, history, bytes, skips_batches;
+        temporary: steps, history, bytes, is_partial, skips_batches;
     }
 }
 
@@ -40,10 +46,8 @@ quorate_core::at_rest! {
 enum Step<S> {
     /// A client's request, or its report of consumed responses.
     Client(watch::Input),
-    /// A batch, with the state directly after it.
-    Batch(Changes, Arc<Published<S>>),
-    /// A snapshot or a restore has replaced the state.
-    Replaced(Arc<Published<S>>),
+    /// A batch, with the state from before the next compaction, if there has been one.
+    Batch(Changes, Option<Arc<Published<S>>>),
 }
 
 /// Whether the current thread may wait for the disk.
@@ -61,7 +65,7 @@ impl<S: Rows> watch::Previous for Published<S> {
 
 impl<S> Default for WatchQueue<S> {
     fn default() -> Self {
-        Self { steps: VecDeque::new(), history: None, bytes: 0, skips_batches: false }
+        Self { steps: VecDeque::new(), history: None, bytes: 0, is_partial: false, skips_batches: false }
     }
 }
 
@@ -75,34 +79,59 @@ impl<S: Rows> WatchQueue<S> {
     }
 
     /// Adds a batch. If the batches then exceed `bytes_max`, they are all [skipped](Self::skip_batches).
-    pub(super) fn push_batch(&mut self, changes: Changes, state: &Arc<Published<S>>, bytes_max: u64) {
+    pub(super) fn push_batch(&mut self, changes: Changes, bytes_max: u64) {
         if self.skips_batches {
             return;
         }
-        self.bytes += STATE_BYTES + changes.bytes();
-        self.steps.push_back(Step::Batch(changes, Arc::clone(state)));
+        self.bytes += changes.bytes();
+        self.steps.push_back(Step::Batch(changes, None));
         if self.bytes > bytes_max {
             reach!(WatchQueueOverflows);
             self.skip_batches();
         }
     }
 
-    pub(super) fn push_replaced(&mut self, state: &Arc<Published<S>>) {
-        if !self.skips_batches {
-            self.steps.push_back(Step::Replaced(Arc::clone(state)));
+    /// Keeps `state` for the queued batches, because a compaction is about to discard their previous values.
+    pub(super) fn keep_state(&mut self, state: &Arc<Published<S>>) {
+        let (mut count, mut latest) = (0, None);
+        for step in &mut self.steps {
+            if let Step::Batch(_, kept) = step {
+                let applied = Some(kept.get_or_insert_with(|| Arc::clone(state)).applied);
+                count += usize::from(applied != latest);
+                latest = applied;
+            }
+        }
+        if count > KEPT_STATES_MAX {
+            self.skip_batches();
         }
     }
 
-    /// Releases the queued batches with their states, and ignores further ones until the queue has run.
+    /// Releases the states that [`WatchQueue::keep_state`] has kept, and their batches.
+    pub(super) fn release_states(&mut self) {
+        if self.steps.iter().any(|step| matches!(step, Step::Batch(_, Some(_)))) {
+            self.skip_batches();
+        }
+    }
+
+    /// Drops the queued batches, and ignores further ones until the queue has run.
     pub(super) fn skip_batches(&mut self) {
-        let before = self.steps.len();
         self.steps.retain(|step| matches!(step, Step::Client(_)));
-        self.skips_batches |= self.steps.len() < before;
-        self.bytes = 0;
+        (self.bytes, self.skips_batches) = (0, true);
+    }
+
+    /// Removes the part of the queue with which the hub is lent.
+    pub(super) fn take_front(&mut self) -> Self {
+        if self.steps.len() <= LENT_STEPS_MAX {
+            return take(self);
+        }
+        let steps = VecDeque::from_iter(self.steps.drain(..LENT_STEPS_MAX));
+        let bytes = steps.iter().map(Step::bytes).sum();
+        self.bytes -= bytes;
+        Self { steps, bytes, is_partial: true, ..Self::default() }
     }
 
     /// Passes the inputs to `hub`, and then runs its catch-up pass and its timers. `newest` is the published state. Returns
-    /// `false` if it has stopped before a step that needs the disk.
+    /// `false` if work remains.
     pub(super) fn run(
         &mut self,
         hub: &mut WatchHub,
@@ -113,19 +142,22 @@ impl<S: Rows> WatchQueue<S> {
     ) -> bool {
         let may_read = disk == Disk::Allowed;
         if take(&mut self.skips_batches) {
-            hub.step_without_pass(now, newest.as_replacement(), newest, out);
+            let (revision, compacted) = (newest.view.revision(), newest.view.compacted());
+            hub.step_without_pass(now, watch::Input::Restored { revision, compacted }, newest, out);
         }
-        while let Some(step) = self.steps.pop_front_if(|step| may_read || !step.needs_disk(hub)) {
+        while let Some(step) = self.steps.pop_front_if(|step| may_read || !step.needs_disk(hub, newest)) {
+            self.bytes -= step.bytes();
             match step {
                 Step::Client(input) => hub.step_without_pass(now, input, newest, out),
-                Step::Batch(changes, state) => hub.publish(now, changes, &state.view, &state.rows, out),
-                Step::Replaced(state) => hub.step_without_pass(now, state.as_replacement(), &*state, out),
+                Step::Batch(changes, kept) => {
+                    let Published { view, rows, .. } = kept.as_deref().unwrap_or(newest);
+                    hub.publish(now, changes, view, rows, out);
+                }
             }
         }
-        if !self.steps.is_empty() || !may_read && self.history.is_some() && hub.needs_previous() {
+        if self.is_partial || !self.steps.is_empty() || !may_read && self.history.is_some() && hub.needs_previous() {
             return false;
         }
-        self.bytes = 0;
         if let Some((result, unserved)) = self.history.take() {
             hub.leave_out(unserved, out);
             hub.step_without_pass(now, result, newest, out);
@@ -139,14 +171,13 @@ impl<S: Rows> WatchQueue<S> {
 }
 
 impl<S: Rows> Step<S> {
-    fn needs_disk(&self, hub: &WatchHub) -> bool {
-        matches!(self, Self::Batch(changes, state) if hub.publishing_needs_disk(changes, &state.view, &state.rows))
+    fn needs_disk(&self, hub: &WatchHub, newest: &Published<S>) -> bool {
+        let Self::Batch(changes, kept) = self else { return false };
+        let Published { view, rows, .. } = kept.as_deref().unwrap_or(newest);
+        hub.publishing_needs_disk(changes, view, rows)
     }
-}
 
-impl<S> Published<S> {
-    /// Returns the input that moves a hub to this state without its events.
-    fn as_replacement(&self) -> watch::Input {
-        watch::Input::Restored { revision: self.view.revision(), compacted: self.view.compacted() }
+    fn bytes(&self) -> u64 {
+        if let Self::Batch(changes, _) = self { changes.bytes() } else { 0 }
     }
 }

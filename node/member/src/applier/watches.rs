@@ -1,6 +1,5 @@
 //! Passes events and requests to the watch hub, and turns its outputs into effects.
 
-use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -54,6 +53,14 @@ impl<B: Backends> Applier<B> {
         self.watchers().watchers > 0 || self.v2_watches.load(Ordering::Relaxed) > 0
     }
 
+    /// Lets the queued batches keep the published state, before a compaction is published.
+    pub(super) fn keep_state_for_watchers(&mut self) {
+        self.watch_queue.keep_state(&self.published);
+        if self.published.view.is_unloaded() {
+            self.watch_queue.release_states();
+        }
+    }
+
     /// Moves the events of `batch`, which has just been published, to the hub.
     pub(super) fn publish_events(&mut self, now: Instant, batch: &mut Batch, effects: &mut io::Effects<Snap<B>>) {
         let Published { view, rows, .. } = &*self.published;
@@ -64,11 +71,11 @@ impl<B: Backends> Applier<B> {
             }));
         }
         if batch.applied.is_restored || batch.is_bumped {
-            self.watch_queue.push_replaced(&self.published);
+            self.watch_queue.skip_batches();
         } else {
             // A hub that is not lent takes the batch at once.
             let bytes_max = if self.hub.is_some() { u64::MAX } else { self.config.watch.ring_bytes_max };
-            self.watch_queue.push_batch(Changes::take(batch), &self.published, bytes_max);
+            self.watch_queue.push_batch(Changes::take(batch), bytes_max);
         }
         self.serve_watchers(now, effects);
     }
@@ -100,7 +107,7 @@ impl<B: Backends> Applier<B> {
         }
         reach!(WatchHubLent);
         self.lent_counts = Some(hub.counts());
-        let (queue, published) = (Box::new(take(&mut self.watch_queue)), Arc::clone(&self.published));
+        let (queue, published) = (Box::new(self.watch_queue.take_front()), Arc::clone(&self.published));
         effects.history.push(HistoryRead(Read::Hub { hub, queue, now, published }));
     }
 

@@ -26,7 +26,7 @@ pub(super) fn run(rng: &mut Rng) -> Outcome {
     let limits = RevisionLimits::for_memory(memory).with_budget(budget);
     let disk = SimBackends::new(rng.split(1), 1);
     let mut config = applier_config(rng);
-    config.watch.ring_bytes_max = one_of(rng, &[0, 20_000, 1 << 20]);
+    config.watch.ring_bytes_max = one_of(rng, &[0, 5_000, 1 << 20]);
     let mut unwatched = Applier::open(config.clone(), SimBackends::new(rng.split(1), 1), Generation(1))?;
     let mut applier = Applier::open(config, disk, Generation(1))?;
     unwatched.limit_revisions(limits);
