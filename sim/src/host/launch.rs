@@ -84,6 +84,13 @@ impl Host<'_> {
     /// Asks the peers whether member `id` may give up its data, which is unusable for `reason`. Returns whether they confirm it.
     pub(super) fn confirm_rebuild(&self, machine: usize, id: NodeId, launch: &mut Launch, reason: &BootError) -> bool {
         let (flags, at) = (launch.line.flags(), |url: &Url| self.process_at(machine, url));
+        if wal::salvage(&mut self.env.machines[machine].disk.copy()).is_ok_and(|log| log.is_none()) {
+            let answers = Peers(&at).survey(flags);
+            let found = flags.identify(&answers, <[Url]>::eq).ok().map(|found| (CLUSTER, found.joined().member));
+            if found.or(flags.founding_identity()) != Some((CLUSTER, id)) {
+                return false;
+            }
+        }
         let answer = Peers(&at).confirm_rebuild(flags, id).or_else(|| {
             let recorded = matches!(reason, BootError::Damage(_)).then(|| flags.with_recorded(self.records()))?;
             Peers(&at).confirm_rebuild(StartFlags { initial_cluster: &recorded, ..flags }, id)

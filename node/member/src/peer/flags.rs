@@ -104,6 +104,13 @@ impl<'a> StartFlags<'a> {
         self.member.unwrap_or(ID_FROM_LOG)
     }
 
+    /// Returns the identity of a member whose log is unreadable, and that its peers have not [identified](Self::identify). They
+    /// may have other peer URLs on record for it than its flags.
+    #[must_use]
+    pub fn founding_identity(self) -> Option<(ClusterId, NodeId)> {
+        self.member.filter(|_| self.state == ClusterState::New).map(|member| (self.cluster, member))
+    }
+
     /// Returns the peer URLs of the other members in `--initial-cluster`.
     pub fn other_urls(self) -> impl Iterator<Item = &'a Url> {
         self.initial_cluster.iter().filter(move |entry| entry.name != self.name).flat_map(|entry| &entry.peer_urls)

@@ -27,7 +27,7 @@ use quorate_tls::Connector;
 use tracing::{info, warn};
 
 use super::LaunchError;
-use crate::config::{ClusterState, MemberConfig, sizes};
+use crate::config::{MemberConfig, sizes};
 use crate::peer::join;
 
 /// How long a member waits for a quorum of the others, which may also be starting.
@@ -216,9 +216,8 @@ async fn ask_active_configs(
 ) -> Result<Joined, LaunchError> {
     let own = match wal::salvage(&mut data_dir.wal()?)? {
         Some(salvaged) => (salvaged.identity.cluster, salvaged.identity.member),
-        None => match (ask_identity(config, connector).await, config.member) {
-            // The cluster may have other peer URLs on record for this member than its flags.
-            (Err(_), Some(member)) if config.state == ClusterState::New => (config.cluster, member),
+        None => match (ask_identity(config, connector).await, config.start_flags().founding_identity()) {
+            (Err(_), Some(identity)) => identity,
             (answer, _) => return answer,
         },
     };
