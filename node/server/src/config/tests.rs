@@ -23,6 +23,21 @@ fn refusal(args: &[&str], env: &[(&str, &str)]) -> (u8, String) {
 }
 
 #[test]
+fn a_detected_client_address_does_not_make_the_peer_url_a_default() {
+    let has_default_peer_url = |peer_flag: &str| {
+        let args =
+            ["--listen-client-urls=http://0.0.0.0:8", "--advertise-client-urls=http://localhost:2379", peer_flag];
+        let host: DefaultHost = || Some(Ipv4Addr::new(192, 0, 2, 7));
+        let invocation =
+            CommandLine::parse_with(&args.map(str::to_owned), &[].into(), |_, _| false, host, &mut Vec::new());
+        let Ok(CommandLine::Serve(config)) = invocation else { panic!("refused") };
+        config.has_default_peer_url
+    };
+    assert!(has_default_peer_url("--listen-peer-urls=http://0.0.0.0:7"));
+    assert!(!has_default_peer_url("--initial-advertise-peer-urls=http://192.0.2.7:2380"));
+}
+
+#[test]
 fn defaults_are_etcds() {
     let config = config(&[]);
     // What a real etcd started without flags calls itself.
