@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::etcdserverpb as pb;
+use quorate_core::auth::Author;
 use quorate_core::command::{Command, Origin};
 use quorate_core::entry::{Configuration, Entry, Identity, Payload};
 use quorate_core::format::codec;
@@ -159,11 +160,9 @@ impl Membership {
 
     fn check_configuration(&mut self, (index, term): (LogIndex, Term), config: &Configuration) -> Verdict {
         let wrong = |text: String| Err(Oracle::Membership.violation(format!("index {index}: {config} {text}")));
-        if let Some(survivor) = self.survivor {
-            // The survivor commits the rest of its log by itself, and then steps to a configuration without the others.
-            if config.members().map(|(id, _)| id).eq([survivor]) && config.outgoing.is_empty() {
-                (self.survivor, self.uncommitted) = (None, BTreeMap::new());
-            }
+        let is_alone = |id: &mut NodeId| config.outgoing.is_empty() && config.members().map(|(id, _)| id).eq([*id]);
+        if self.survivor.take_if(is_alone).is_some() {
+            self.uncommitted.clear();
             self.committed.push((index, config.clone()));
             return Ok(());
         }
@@ -174,7 +173,8 @@ impl Membership {
         }
         for voters in [&config.voters, &config.outgoing].into_iter().filter(|voters| !voters.is_empty()) {
             let copies = self.durable_copies(voters, index, term);
-            if copies <= voters.len() / 2 {
+            // The survivor of a forced start commits the rest of its log by itself.
+            if copies <= voters.len() / 2 && self.survivor.is_none() {
                 return wrong(format!("is committed, but only {copies} of {} voters have it durably", voters.len()));
             }
         }
@@ -191,7 +191,7 @@ impl Membership {
     }
 
     fn apply(&mut self, index: LogIndex, proposal: Proposal, denied: Option<&BTreeSet<LogIndex>>) -> Verdict {
-        let Proposal { provenance, operation: Operation::V3(command), .. } = proposal else {
+        let Proposal { provenance, operation: Operation::V3(command), author, .. } = proposal else {
             return Ok(());
         };
         if matches!(command, Command::Auth(_)) && denied.is_none() {
@@ -209,7 +209,7 @@ impl Membership {
                 {
                     self.check_ready(*id)?;
                 }
-                if let Some(removed) = self.change(&mut records, change) {
+                if let Some(removed) = self.change(&mut records, change, &author) {
                     self.removed.extend(removed);
                 }
             }
@@ -227,7 +227,7 @@ impl Membership {
     }
 
     /// Changes `records` as etcd does. `None` if etcd refuses the change; otherwise the member that it removes, if any.
-    fn change(&self, records: &mut Records, change: MemberChange) -> Option<Option<NodeId>> {
+    fn change(&self, records: &mut Records, change: MemberChange, author: &Author) -> Option<Option<NodeId>> {
         let voters: Vec<&Member> = records.values().filter(|member| !member.is_learner).collect();
         let started = voters.iter().filter(|member| !member.name.is_empty()).count();
         // (etcd: IsReadyToAddVotingMember and the like.) After the change, the started members must still be a quorum.
@@ -237,6 +237,7 @@ impl Membership {
         };
         // A forced start skips the checks of the quorum.
         let is_forced = self.was_forced
+            && *author == Author::Member
             && matches!(
                 change,
                 MemberChange::Remove { strict: false, .. } | MemberChange::Promote { strict: false, .. }
