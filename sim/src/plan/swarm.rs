@@ -143,6 +143,8 @@ pub(crate) struct Classes {
     pub straggler: bool,
     pub lossy_requests: bool,
     pub lag_members: bool,
+    pub flags: bool,
+    pub force: bool,
 }
 
 /// Settings of the members that decide how often rare paths are taken. (FoundationDB: knobs)

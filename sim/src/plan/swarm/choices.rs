@@ -51,6 +51,7 @@ impl Classes {
             kill power wipe pause partition lossy_links slow_disk clock transfer disrupt_leaders isolate_leaders
             disrupt_transitions log_bit_rot disk_error disk_full crash_point slow_apply throttle swizzle flap
             rolling_restart upgrade divergence state_bit_rot lose_state straggler lossy_requests lag_members
+            flags force
         }
     }
 

@@ -115,7 +115,8 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, churn: Option<&Churn>) -> Classe
     Classes {
         kill: rng.chance(1, 2),
         power: rng.chance(1, 2),
-        wipe: rng.chance(1, 2),
+        // A lost disk is often skipped while the membership changes.
+        wipe: rng.chance(1, 2) || (churn.is_some() && stream(seed, Stream::Flags, 1_002).chance(1, 2)),
         pause: rng.chance(1, 2),
         partition: rng.chance(1, 2),
         lossy_links: rng.chance(1, 2),
@@ -143,6 +144,8 @@ pub(super) fn classes(rng: &mut Rng, seed: u64, churn: Option<&Churn>) -> Classe
         lossy_requests: stream(seed, Stream::Schedule, 1_010).chance(2, 3),
         // The class has an effect only if the membership changes.
         lag_members: true,
+        flags: stream(seed, Stream::Flags, 1_000).chance(2, 5),
+        force: stream(seed, Stream::Flags, 1_001).chance(3, 5),
     }
 }
 

@@ -24,7 +24,7 @@ impl Setup {
         let (rng, end) = (&mut named_stream(self.seed, "histories"), self.calm_from());
         let mut faults = Vec::new();
         let between = |rng: &mut Rng, from: u64, to: u64| end / 100 * from + rng.below(end / 100 * (to - from));
-        if rng.chance(2, 5) {
+        if self.classes.flags {
             for _ in 0..3 + rng.below(3) {
                 let (at, member, edit) = (between(rng, 15, 95), below(rng, self.members), pick(rng, &EDITS));
                 faults.push((at, Fault::Flags { member, edit, down: down(rng) }));
@@ -34,23 +34,26 @@ impl Setup {
                 }
             }
         }
-        if rng.chance(1, 8) {
+        if self.classes.kill && rng.chance(1, 4) {
             let (mut at, member) = (between(rng, 10, 50), below(rng, self.members));
             for _ in 0..7 + rng.below(4) {
                 let down = down(rng);
                 let edit = FlagEdit::First;
-                let restarts = [(2, Fault::Kill { member, down }), (1, Fault::Flags { member, edit, down })];
+                let restarts = [
+                    (2, Fault::Kill { member, down }),
+                    (u64::from(self.classes.flags), Fault::Flags { member, edit, down }),
+                ];
                 faults.push((at, pick(rng, &restarts)));
                 at += down + rng.below(600 * MILLI);
             }
         }
         if self.churn.is_some() {
             // Each of these faults is skipped while the cluster could not survive it, so there are several attempts.
-            let forced_at = rng.chance(3, 5).then(|| between(rng, 30, 65));
+            let forced_at = self.classes.force.then(|| between(rng, 30, 65));
             for attempt in 0..6 {
                 faults.extend(forced_at.map(|at| (at + attempt * end / 40, Fault::Force { down: down(rng) })));
             }
-            for _ in 0..12 {
+            for _ in (0..12).filter(|_| self.classes.wipe) {
                 let (at, member) = (between(rng, 25, 100), below(rng, self.members));
                 faults.push((at, Fault::Wipe { member, down: down(rng) }));
             }

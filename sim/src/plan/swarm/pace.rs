@@ -54,7 +54,7 @@ impl Setup {
         if restores::is_drawn(seed) && choices.faults.is_none() && !choices.skips_fsync {
             setup.draw_restores();
         }
-        if choices.faults.is_none() && !choices.skips_fsync {
+        if !choices.skips_fsync {
             setup.draw_histories();
         }
         setup
