@@ -108,6 +108,6 @@ pub use env::totals::Totals;
 pub use madsim;
 pub use oracles::{Class, Oracle, Violation};
 pub use plan::schedule::{
-    Ailment, Fate, Fault, FlagEdit, Impairment, Mishap, ParseError, ScheduledFault, Storage, Topic, Users,
+    Ailment, Fate, Fault, FlagEdit, Impairment, Mishap, ParseError, ScheduledFault, Standing, Storage, Topic, Users,
 };
 pub use plan::scheduler::Scheduler;
