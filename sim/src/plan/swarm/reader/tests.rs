@@ -129,6 +129,14 @@ fn the_seed_chooses_no_setting_of_a_what_if_scenario() {
 }
 
 #[test]
+fn a_what_if_scenario_has_an_administrator_only_if_a_fault_needs_one() {
+    let admins = |lines: &str| read(0, &format!("expect lost-leases=0\n{lines}")).unwrap().admins();
+    let needed = ["1s keep-learner\n3s kill member=learner", "1s lag-members", "1s force"];
+    assert_eq!(needed.map(admins), [1; 3]);
+    assert_eq!(["1s lag-members\n2s add-member member=m4", "1s force\n2s add-member member=m2"].map(admins), [0; 2]);
+}
+
+#[test]
 fn a_link_applies_in_both_directions_and_a_later_line_overrides_it() {
     let text = "set round-trip=2ms\nlink from=m4,m5 round-trip=80ms\nlink from=m5 to=m1,m2 round-trip=140ms";
     let setup = read(0, text).unwrap();

@@ -68,14 +68,23 @@ impl Reader<'_> {
         added.fold(members, usize::max).min(MACHINES_MAX)
     }
 
-    /// Leaves the membership to the file's own changes, unless the file asks for administrators.
+    /// Whether a fault has its effect only through administrators, who make changes that the file does not list.
+    fn needs_admins(&self) -> bool {
+        self.faults().any(|it| match it.fault {
+            Fault::KeepLearner { .. } => true,
+            Fault::LagMembers { .. } | Fault::Force { .. } => !self.changes_membership(),
+            _ => false,
+        })
+    }
+
+    /// Leaves the membership to the file's own changes, unless its settings or faults ask for administrators.
     pub(super) fn fit_membership(&self, setup: &mut Setup) {
         if self.is_realistic() {
             setup.use_default_membership_rules(self.is_set("strict-changes"));
         }
         let machines = self.needed_machines(setup.members).max(setup.members + 1);
         if let Some(churn) = setup.churn.as_mut().filter(|_| self.is_realistic() || self.changes_membership()) {
-            churn.admins = 0;
+            churn.admins = self.needs_admins().into();
             churn.machines = machines;
             churn.pause = 500 * MILLI;
         }
@@ -121,7 +130,7 @@ impl Reader<'_> {
             }
         }
         // Administrators may make any change possible, and shrinking may have removed the line that another one needs.
-        if self.is_set("admins") { Ok(()) } else { self.check_changes(setup.members) }
+        if self.is_set("admins") || self.needs_admins() { Ok(()) } else { self.check_changes(setup.members) }
     }
 
     /// Follows the membership through the file, as far as its lines tell.
