@@ -132,12 +132,13 @@ impl Results {
 }
 
 impl SeedResult {
-    /// Adds a run of this seed, without its violation.
+    /// Adds a run of this seed, without its [main violation](Report::violation).
     pub(super) fn add(&mut self, run: &Run<'_>, report: &Report, took: Duration) {
         if run.kind.has_trace() {
             self.trace_hash.get_or_insert(format!("{:016x}", report.hash));
         }
         self.wall_seconds += took.as_secs_f64();
+        self.suspicions.extend(report.further_suspicion.iter().map(|(it, at)| Finding::new(run, it, *at)));
         self.undecided |= report.totals.undecided > 0;
     }
 }

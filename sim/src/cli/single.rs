@@ -60,6 +60,9 @@ pub(super) fn run(
     let took = began.elapsed();
     print_run(arguments, &run, &report, took, out)?;
     writeln!(out, "scheduler: {scheduler}")?;
+    if let Some((suspicion, at)) = &report.further_suspicion {
+        writeln!(out, "a suspicion at {} ms: {suspicion}", at / MILLI)?;
+    }
     let mut failure = None;
     if let Some((violation, at)) = &report.violation {
         writeln!(out, "FAILED at {} ms\n{}", at / MILLI, output::with_class(violation))?;

@@ -28,6 +28,8 @@ pub(crate) struct Report {
     pub totals: Totals,
     /// The contradiction, or else a missed expectation, or else the first suspicion, and its time in simulated nanoseconds.
     pub violation: Option<(Violation, u64)>,
+    /// The first suspicion of a run whose `violation` is a missed expectation.
+    pub further_suspicion: Option<(Violation, u64)>,
     /// [`Recording::log`], if requested.
     pub log: Option<Vec<String>>,
     /// [`Recording::client_actions`], if requested.

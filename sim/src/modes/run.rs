@@ -46,11 +46,11 @@ fn simulate(scheduler: Scheduler, mut world: World) -> Report {
 
 /// Returns the report of a simulation that has ended with `verdict`. Call it on the thread of that simulation.
 pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
-    let violation = match world.conclude(verdict) {
-        Some((violation, at)) if violation.class() == Class::Contradiction => Some((violation, at)),
-        // A search may tolerate a suspicion, so that must not hide a missed expectation.
-        other => world.figures().and_then(Figures::first_miss).or(other),
-    };
+    let mut violation = world.conclude(verdict);
+    let is_contradicted = violation.as_ref().is_some_and(|(it, _)| it.class() == Class::Contradiction);
+    // A search may tolerate a suspicion, so that must not hide a missed expectation.
+    let miss = world.figures().and_then(Figures::first_miss).filter(|_| !is_contradicted);
+    let further_suspicion = miss.and_then(|miss| violation.replace(miss));
     Report {
         seed: world.env.setup.seed,
         setup: world.env.recorder.timeline.is_some().then(|| Setup::clone(&world.env.setup)),
@@ -69,6 +69,7 @@ pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
         leader_faults: std::mem::take(&mut world.env.recorder.leader_faults),
         timeline: world.env.recorder.timeline.take(),
         violation,
+        further_suspicion,
         log: world.env.trace.into_log(),
     }
 }

@@ -16,7 +16,7 @@ pub enum Class {
     Contradiction,
     /// A member missed a deadline, or differed from the model of a policy. The deadline or the model may be wrong.
     Suspicion,
-    /// The cluster kept its promises, but exceeded a bound in an `expect` line of its scenario.
+    /// The cluster exceeded a bound in an `expect` line of its scenario.
     MissedExpectation,
 }
 
