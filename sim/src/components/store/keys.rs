@@ -35,7 +35,11 @@ const SIZES: [(u64, u64); 5] = [(300, 40), (160, 450), (25, 1_200), (8, 8_500), 
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let keys = pick(rng, &SIZES);
     fill(&mut member, rng, keys)?;
-    use_and_shrink(member, rng, keys)
+    use_and_shrink(&mut member, rng, keys)?;
+    if keys < 100 {
+        check_usage(&mut member, &mut rng.clone())?;
+    }
+    check_exports(&mut member)
 }
 
 /// Uses a small store under low thresholds. Neighbouring keys fill the nodes of the index, and may not fit in the key of a row.
@@ -52,21 +56,23 @@ pub(super) fn exercise_long_keys(mut member: Standalone, rng: &mut Rng) -> Outco
     let (range, target) = (KeyRange::From(prefix.into_bytes().into()), CompareTarget::Value("".into()));
     let compare = vec![Compare { range, result: CompareResult::Greater, target }];
     check_op(&mut member, &Namespace::default(), &Op::Txn(TxnRequest { compare, ..TxnRequest::default() }))?;
-    use_and_shrink(member, rng, KEYS)
+    use_and_shrink(&mut member, rng, KEYS)?;
+    // `Usage` shows all of these keys under one truncated name, and defines no order for those of equal size.
+    check_exports(&mut member)
 }
 
 /// Restores the backup of a store with this many `keys`, and deletes most of them. Clients read and write between these steps.
-fn use_and_shrink(mut member: Standalone, rng: &mut Rng, keys: u64) -> Outcome {
-    check_range_compares(&mut member)?;
+fn use_and_shrink(member: &mut Standalone, rng: &mut Rng, keys: u64) -> Outcome {
+    check_range_compares(member)?;
     if rng.chance(1, 2) {
-        compact(&mut member, rng)?;
+        compact(member, rng)?;
     }
     if rng.chance(1, 2) || keys > 1_000 {
         member.restore(rng)?;
     } else if rng.chance(1, 2) {
         member.load(&member.rows.clone())?;
     }
-    use_keys(&mut member, rng, keys)?;
+    use_keys(member, rng, keys)?;
     for _ in 0..3 {
         let mut ends = [(); 2].map(|()| format!("k{:03}", rng.below(keys)).into_bytes().into());
         ends.sort();
@@ -75,14 +81,15 @@ fn use_and_shrink(mut member: Standalone, rng: &mut Rng, keys: u64) -> Outcome {
         member.prepare(Command::DeleteRange(DeleteRangeRequest { range, prev_kv: false }))?;
     }
     member.prepare(Command::LeaseRevoke(LEASE))?;
-    compact(&mut member, rng)?;
-    use_keys(&mut member, rng, keys)?;
+    compact(member, rng)?;
+    use_keys(member, rng, keys)?;
     member.store.check_deep(&member.rows);
-    if keys < 100 {
-        check_usage(&mut member, &mut rng.clone())?;
-    }
+    Ok(())
+}
+
+fn check_exports(member: &mut Standalone) -> Outcome {
     check_history(&member.store.view(), &member.rows, &member.model)?;
-    check_replaced_at_floor(&mut member)
+    check_replaced_at_floor(member)
 }
 
 /// Checks a compare that holds for all keys but the one that was written last, and one that holds for all keys.
