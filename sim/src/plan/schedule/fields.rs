@@ -35,7 +35,9 @@ impl<'a> Fields<'a> {
             let Some((name, value)) = word.split_once('=') else {
                 return Err(ParseError(format!("{word} is not name=value: {fault} has {}", expected())));
             };
-            let (name, targets) = match current_name(name) {
+            // A former name of a setting, such as `fate`, may be the current name of a field.
+            let is_current = known.iter().any(|(other, _)| *other == name);
+            let (name, targets) = match if is_current { name } else { current_name(name) } {
                 "side" if fault == "partition" => ("member", Some(parse_mask(value))),
                 name @ ("member" | "from" | "to") => (name, Some(parse_targets(name, value))),
                 name => (name, None),

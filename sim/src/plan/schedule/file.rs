@@ -232,6 +232,12 @@ mod tests {
     }
 
     #[test]
+    fn a_field_may_have_the_former_name_of_a_setting() {
+        let fault = "lossy-requests topic=hashes fate=delay percent=60 delay=50ms span=10s";
+        assert_eq!(printed(&format!("1s {fault}")), [fault]);
+    }
+
+    #[test]
     fn lines_are_counted_whatever_their_ending() {
         assert!(parse(&"\r\n".repeat(LINES_MAX)).is_ok());
         assert!(parse(&"\r".repeat(LINES_MAX + 1)).unwrap_err().contains("limit of 1000000 lines"));
