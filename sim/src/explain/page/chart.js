@@ -269,19 +269,26 @@ function drawMember(member, top) {
  */
 function drawFaults(laneTops) {
   drawText('faults', 16, AXIS + FAULT_ROW / 2, colors.text);
-  const unlabelled = [];
+  /** @type {{ box: Box & { about: string }, text: string, visibleUntil: number }[]} */
+  const bars = [];
   for (const [number, fault] of data.faults.entries()) {
     if (!isInView(fault.t, fault.until) || !matches(fault.text) || !showsAny(fault.members)) continue;
     const looks = { color: colors.warn, about: fault.text, widthMin: 2 };
     const box = drawBar(fault, { ...looks, top: AXIS + faultRows[number] * FAULT_ROW, height: FAULT_ROW - 2 });
-    const words = fault.text.split(' ');
-    const shortened = words.slice(3).map((_, cut) => `${words.slice(0, -cut - 1).join(' ')}…`);
-    if (!labelInside(box, [fault.text, ...shortened])) unlabelled.push({ box, text: fault.text });
+    // In a shared row, this bar covers a part of an earlier one, whose label must end before it.
+    const previous = bars.findLast((it) => it.box.top === box.top);
+    if (previous) previous.visibleUntil = Math.min(previous.visibleUntil, box.left);
+    pen.clearRect(box.left - 1, box.top, 1, box.height);
+    bars.push({ box, text: fault.text, visibleUntil: box.right });
     for (const [member, top] of laneTops) {
       if ((fault.members >> member) & 1) drawBar(fault, { ...looks, top: top - 5, height: 4 });
     }
   }
-  unlabelled.forEach(({ box, text }) => labelBeside(box, text));
+  for (const { box, text, visibleUntil } of bars) {
+    const words = text.split(' ');
+    const shortened = words.slice(3).map((_, cut) => `${words.slice(0, -cut - 1).join(' ')}…`);
+    if (!labelInside({ ...box, right: visibleUntil }, [text, ...shortened])) labelBeside(box, text);
+  }
 }
 
 /** Draws an application's log below the faults, with one row for each source. */

@@ -20,6 +20,8 @@ pub(super) struct Crash {
     /// synced counts as lost.
     resumes_at: Option<u64>,
     before: MemberState,
+    /// The term and the vote that the disk has while the member is down.
+    stored_ballot: Ballot,
 }
 
 /// Returns the crashes of a run in order.
@@ -41,9 +43,11 @@ pub(super) fn find(states: &States) -> Vec<Crash> {
                     lost_ballot: None,
                     resumes_at: None,
                     before: member.state,
+                    stored_ballot: Ballot::default(),
                 });
             }
             if let Some(number) = open.get(&change.member) {
+                crashes[*number].stored_ballot = change.state.synced_ballot;
                 crashes[*number].lose(change.state.synced + 1, change.state.synced_ballot);
             }
         } else if let Some(number) = open.remove(&change.member).filter(|_| change.state.process.is_some()) {
@@ -87,9 +91,10 @@ impl Crash {
                 _ => format!("{range} (committed through {commit})"),
             }
         });
+        let how = if self.lost_ballot == Some(self.stored_ballot) { "synced, but not restored" } else { "not on disk" };
         let ballot = self.lost_ballot.map(|Ballot { term, vote }| match vote {
-            Some(vote) => format!("the vote for {} in term {term}", states.name(vote)),
-            None => format!("the knowledge of term {term}"),
+            Some(vote) => format!("the vote for {} in term {term} ({how})", states.name(vote)),
+            None => format!("the knowledge of term {term} ({how})"),
         });
         let losses = Vec::from_iter(entries.into_iter().chain(ballot)).join(" and ");
         let text = match (self.has_losses(), self.resumes_at) {

@@ -80,6 +80,10 @@ fn describe_command(command: &Command) -> String {
         Command::LeaseExpire(ids) => {
             format!("lease expire {}", ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
         }
+        Command::LeaseCheckpoint(leases) => {
+            let ids = Vec::from_iter(leases.iter().map(|(id, _)| id.to_string()));
+            format!("lease checkpoint {}", ids.join(", "))
+        }
         Command::Publish(member) => format!("publish the URLs of {:?}", member.id),
         Command::RaiseFeatureLevel(level) => format!("raise the feature level to {level}"),
         Command::Members(MemberChange::Bootstrap(_)) => "record the initial members".into(),
