@@ -7,16 +7,9 @@ use crate::devices::time::{MICRO, MILLI, Nanos};
 use crate::plan::draw::below;
 use crate::plan::schedule::{Fault, FlagEdit};
 
-/// The edits, with their weights.
-const EDITS: [(u64, FlagEdit); 7] = [
-    (1, FlagEdit::First),
-    (1, FlagEdit::Current),
-    (2, FlagEdit::New),
-    (2, FlagEdit::OnePeer),
-    (2, FlagEdit::Dropped),
-    (3, FlagEdit::Copied),
-    (5, FlagEdit::Forced),
-];
+/// The lasting edits, with their weights.
+const EDITS: [(u64, FlagEdit); 5] =
+    [(1, FlagEdit::First), (1, FlagEdit::Current), (2, FlagEdit::New), (2, FlagEdit::OnePeer), (2, FlagEdit::Dropped)];
 
 impl Setup {
     /// Adds the operator's faults to the schedule.
@@ -25,8 +18,11 @@ impl Setup {
         let mut faults = Vec::new();
         let between = |rng: &mut Rng, from: u64, to: u64| end / 100 * from + rng.below(end / 100 * (to - from));
         if self.classes.flags {
-            for _ in 0..3 + rng.below(3) {
-                let (at, member, edit) = (between(rng, 15, 95), below(rng, self.members), pick(rng, &EDITS));
+            // A mistake tests nothing while the member's peers are down, so each run has several.
+            let mut edits = vec![FlagEdit::Copied, FlagEdit::Copied, FlagEdit::Forced, FlagEdit::Forced];
+            edits.extend((0..2 + rng.below(2)).map(|_| pick(rng, &EDITS)));
+            for edit in edits {
+                let (at, member) = (between(rng, 25, 95), below(rng, self.members));
                 faults.push((at, Fault::Flags { member, edit, down: down(rng) }));
                 // A lost disk is the first time that most of the flags matter.
                 if self.classes.wipe && rng.chance(1, 3) {
