@@ -93,6 +93,7 @@ impl WatchHub {
             if awaiting.known < revision && self.may_notify(*id) {
                 awaiting.known = revision;
                 next = now + FOLLOW_UP_INTERVAL;
+                self.watchers.entry(*id).and_modify(|watcher| watcher.active = now);
                 self.send(id.0, Response::to(id.1, revision), out);
             }
         }

@@ -29,7 +29,7 @@ pub(super) struct Watcher {
     pub(super) fragment: bool,
     /// The deadline of the progress timer, if the client asked for progress notifications.
     pub(super) progress: Option<Instant>,
-    /// The time at which the watcher last received an event.
+    /// The time at which the watcher last received an event or a follow-up.
     pub(super) active: Instant,
 }
 
