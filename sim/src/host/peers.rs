@@ -59,6 +59,7 @@ impl Host<'_> {
             let summary = Summary::of(&bytes);
             self.oracles.check_frame(self.env, now, to, sender, &summary)?;
             self.env.note_arrival((from, to), &summary);
+            self.nemesis.lossy_requests.observe_arrival(self.env, now, from, &summary);
             self.nemesis.late_frames.after_receiving(self.env, now, to, &summary);
         }
         if let Some(process) = &mut self.env.machines[to].process {

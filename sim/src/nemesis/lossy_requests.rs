@@ -107,33 +107,29 @@ impl LossyRequests {
         }
     }
 
-    /// Returns whether `message` would finish a stalled handover. If a handover is wanted, it begins when the first
-    /// acknowledgement `arrives`. A leader has no successor before that, and proposes little.
-    fn stalls(&mut self, env: &mut Env, frame: &FrameInFlight, arrives: Nanos, message: &Message) -> bool {
-        let is_reply = matches!(message.body, Body::Accepted { .. } | Body::HeartbeatReply { .. }) && message.is_normal;
-        let is_successor =
-            is_reply && message.term == self.leader.0 && self.leader.1.voters.contains_key(&frame.sender);
-        if is_successor && std::mem::take(&mut self.wants_handover) {
-            env.events.push(arrives + MICRO, queue::NEMESIS, Event::LaterFault(Fault::Transfer { member: frame.from }));
+    /// Begins a wanted handover when the first acknowledgement of a voter arrives. A leader has no successor before that, and
+    /// makes its first proposals just after it.
+    pub(crate) fn observe_arrival(&mut self, env: &mut Env, now: Nanos, from: usize, summary: &Summary) {
+        let Summary::Short(PeerMessage::Raft(message)) = summary else { return };
+        if !self.wants_handover || now >= self.stalls_until {
+            return;
         }
-        let is_stalled = message.body == Body::TimeoutNow;
-        env.situations.note_if(is_stalled, Situation::StalledHandover);
-        is_stalled
+        let (term, config) = &self.leader;
+        let is_reply = matches!(message.body, Body::Accepted { .. } | Body::HeartbeatReply { .. });
+        let is_voter = message.is_normal && env.machines[from].id.is_some_and(|id| config.voters.contains_key(&id));
+        if is_reply && is_voter && message.term == *term {
+            self.wants_handover = false;
+            env.events.push(now, queue::NEMESIS, Event::LaterFault(Fault::Transfer { member: from }));
+        }
     }
 
-    /// Returns whether a frame that is being sent takes its usual way, on which it `arrives` at this time.
-    pub(super) fn passes_frame(
-        &mut self,
-        env: &mut Env,
-        frame: &FrameInFlight,
-        arrives: Nanos,
-        summary: &Summary,
-    ) -> bool {
+    /// Returns whether a frame that is being sent takes its usual way.
+    pub(super) fn passes_frame(&mut self, env: &mut Env, frame: &FrameInFlight, summary: &Summary) -> bool {
         let FrameInFlight { at: now, from, to, .. } = *frame;
         if now < self.stalls_until
-            && let Summary::Short(PeerMessage::Raft(message)) = summary
-            && self.stalls(env, frame, arrives, message)
+            && matches!(summary, Summary::Short(PeerMessage::Raft(Message { body: Body::TimeoutNow, .. })))
         {
+            env.situations.note(Situation::StalledHandover);
             return false;
         }
         if self.rules.is_empty() {

@@ -32,7 +32,7 @@ pub(crate) fn send_frame(
     let clock = oracles.reads.as_ref().map(|reads| reads.clock(now, from)).unwrap_or_default();
     let frame = FrameInFlight { at: now, queue: 0, from, to, epoch, sender, receiver, bytes: frame.bytes, clock };
     let arrives = copies.clone().filter_map(|(_, sent)| sent.first).min();
-    let passes = lossy_requests.zip(arrives).is_none_or(|(it, at)| it.passes_frame(env, &frame, at, &summary));
+    let passes = arrives.and(lossy_requests).is_none_or(|it| it.passes_frame(env, &frame, &summary));
     let (arrives, bytes) = (arrives.filter(|_| passes), &frame.bytes);
     let logs = env.trace.has_log();
     let text = if logs { describe(bytes) } else { String::new() };

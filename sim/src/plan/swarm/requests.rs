@@ -65,9 +65,10 @@ fn stalled_handovers(setup: &Setup) -> Vec<(Nanos, Fault)> {
     if setup.machines() == 1 || rng.chance(1, 2) {
         return faults;
     }
-    let mut at = if rng.chance(1, 2) { 0 } else { rng.below(end) };
+    let mut at = if rng.chance(2, 3) { 0 } else { rng.below(end) };
     while at < end {
-        let span = (4 * setup.knobs.election).min(end - at);
+        // The members may need a second to start.
+        let span = (SECOND + 3 * setup.knobs.election).min(end - at);
         faults.push((at, Fault::StallHandovers { span }));
         at += 2 * span + rng.below(8 * SECOND);
     }
