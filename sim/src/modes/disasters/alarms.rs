@@ -1,4 +1,5 @@
-//! The trial of the NOSPACE alarm: a store fills up and gets room again, while the member with the alarm restarts or falls behind.
+//! The trial of the NOSPACE alarm: a store fills up and gets room again, while the member with the alarm restarts, falls behind
+//! or loses its quorum.
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
         }
         operate(cluster, AlarmAction::Activate, owner)?;
     }
-    match rng.below(4) {
+    match rng.below(6) {
         0 => {
             cluster.policies.quota_bytes = one_of(rng, &[Some(2 * QUOTA_BYTES), None]);
             cluster.steps.push(format!("all members restart with the quota {:?}", cluster.policies.quota_bytes));
@@ -55,6 +56,16 @@ pub(super) fn run(cluster: &mut TrialCluster, rng: &mut Rng) -> Outcome {
             let leader = cluster.leader()?;
             (newest - 14..=newest).try_for_each(|revision| compact(cluster, leader, revision))?;
             cluster.start(owner, None)?;
+        }
+        2 | 3 => {
+            cluster
+                .steps
+                .push(format!("{} gets room, and then loses its quorum until its request has failed", Name(owner)));
+            compact(cluster, owner, newest)?;
+            let others = || (0..MEMBERS).filter(|member| *member != owner);
+            others().try_for_each(|member| cluster.stop(member))?;
+            cluster.run_for(3 * END_TIME)?;
+            others().try_for_each(|member| cluster.start(member, None))?;
         }
         _ => {
             cluster.steps.push("a compaction leaves less than three quarters of the quota in use".into());
