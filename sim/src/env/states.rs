@@ -166,6 +166,7 @@ impl States {
             Some((term, vote)) => Ballot { term, vote },
             // A new log has its first ballot in its header, which `DurableLog` does not read.
             None if state.process.is_some() && state.process != latest.state.process => state.ballot,
+            None if state.process.is_none() && machine.has_new_disk => Ballot::default(),
             None => latest.state.synced_ballot,
         };
         if state != latest.state || splice.is_some() {
