@@ -6,7 +6,7 @@
 #        ci/console/run.sh test [PATTERN]   run the tests in headless Chromium, or those whose name matches PATTERN
 #        ci/console/run.sh test-report [PATTERN]  run only the tests of the report, which need no server
 #        ci/console/run.sh screenshots DIR  save each page in light mode, in dark mode and at phone width
-#        ci/console/run.sh report HTML PNG  save the verdict, the timeline and the members of a simulator's report
+#        ci/console/run.sh report HTML PNG  save the timeline and the members of a simulator's report
 # Variables: QUORATE           the server to test (default: build target/debug/quorate)
 #            QUORATECTL        the client whose findings the page must show (default: build target/debug/quoratectl)
 #            SIM_BIN           the simulator whose report to test (default: build it)
