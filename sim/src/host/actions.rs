@@ -154,6 +154,7 @@ impl Host<'_> {
                 self.oracles.suspicions.tolerate(self.oracles.votes.check_election(id, &status))?;
             }
             self.oracles.suspicions.tolerate(self.oracles.membership.check_candidate(now, id, &status))?;
+            self.nemesis.laggards.observe_status(self.env, now, member, &status);
             self.nemesis.lossy_requests.observe_status(self.env, now, &status);
             if status.role == Role::Candidate {
                 self.nemesis.leader_isolation.observe_candidate(self.env, now);

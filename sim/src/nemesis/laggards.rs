@@ -1,6 +1,8 @@
 //! Makes a member miss changes of the membership. When it returns, the leader is often gone, so the member votes and campaigns
 //! with its outdated configuration. Otherwise it catches up, perhaps from a snapshot with members that it has never heard of.
 
+use quorate_core::entry::Configuration;
+use quorate_core::raft::{Role, Status};
 use quorate_core::rng::Rng;
 
 use super::faults::strike_later;
@@ -18,11 +20,13 @@ pub(crate) struct Laggards {
     until: Nanos,
     /// The earliest time for the next laggard. The previous one has had time to catch up by then.
     next: Nanos,
+    /// The configuration of the latest leader.
+    config: Configuration,
 }
 
 impl Laggards {
     pub(super) fn new(rng: Rng) -> Self {
-        Self { rng, until: 0, next: 0 }
+        Self { rng, until: 0, next: 0, config: Configuration::default() }
     }
 
     pub(super) fn reseed(&mut self, sample: u64) {
@@ -33,8 +37,29 @@ impl Laggards {
         self.until = self.until.max(now + span);
     }
 
-    /// A request to change the membership has reached machine `asked`. This may leave another member behind.
+    /// A request to change the membership has reached machine `asked`. A member that is left behind now misses the
+    /// new record too, but many requests are refused.
     pub(crate) fn observe_request(&mut self, env: &mut Env, now: Nanos, asked: usize) {
+        if now < self.until && self.rng.chance(1, 4) {
+            self.leave_behind(env, now, asked);
+        }
+    }
+
+    /// Leaves a member behind if the leader on machine `member` has just appended a configuration with other members.
+    pub(crate) fn observe_status(&mut self, env: &mut Env, now: Nanos, member: usize, status: &Status) {
+        if status.role != Role::Leader {
+            return;
+        }
+        let before = std::mem::replace(&mut self.config, status.config.clone());
+        let (voters, learners) = (status.config.voters.keys(), status.config.learners.keys());
+        let is_same = before.voters.keys().eq(voters) && before.learners.keys().eq(learners);
+        if !is_same && !before.voters.is_empty() {
+            self.leave_behind(env, now, member);
+        }
+    }
+
+    /// Cuts off or kills a member other than the leader and the one that was `asked` for the change.
+    fn leave_behind(&mut self, env: &mut Env, now: Nanos, asked: usize) {
         let Some(leader) = env.leader().filter(|_| (self.next..self.until).contains(&now)) else { return };
         let Some(config) = env.raft_of(leader).map(|raft| &raft.status().config) else { return };
         // The change needs both of two voters.

@@ -43,7 +43,7 @@ impl Setup {
             let (machines, first) = (self.machines(), below(rng, self.machines()));
             let upgrade = |turn: usize| {
                 let fault = Fault::Upgrade { member: (first + turn) % machines, level, down: 100 * MILLI };
-                (JOINED + turn as u64 * 300 * MILLI, fault)
+                (2 * JOINED + turn as u64 * 200 * MILLI, fault)
             };
             self.add_faults((0..machines).map(upgrade).collect());
         }
