@@ -334,7 +334,8 @@ impl Raft {
     }
 
     /// Returns the target of this leader's running transfer.
-    pub(crate) fn transfer_target(&self) -> Option<NodeId> {
+    #[must_use]
+    pub fn transfer_target(&self) -> Option<NodeId> {
         Some(self.leader.as_ref()?.transfer.as_ref()?.to)
     }
 

@@ -22,7 +22,7 @@ use quorate_core::rng::Rng;
 use self::topics::Topics;
 use crate::devices::network::LinkSelector;
 use crate::devices::reseed::reseeded;
-use crate::devices::time::{MICRO, Nanos, SECOND};
+use crate::devices::time::{Nanos, SECOND};
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::disturbances::Disturbed;

@@ -152,6 +152,7 @@ impl Oracles {
                 processes.map(|running| running.map(|(process, disk)| (process.replica().raft(), disk.durable_log())));
             self.suspicions.tolerate(self.consensus.check_leader(member, raft, &followers.collect::<Vec<_>>()))?;
             self.suspicions.tolerate(self.replication.check_match_indexes(member, raft))?;
+            self.suspicions.tolerate(self.retries.check_leader(env, now, member, process.replica()))?;
             if let Some(reference) = &mut self.reference {
                 let known = reference.last_committed();
                 reference.lifetimes.observe_leader(raft, known);

@@ -287,7 +287,7 @@ oracles! {
         "oracles/restore.rs",
         "simulation/lost_cluster.rs",
     ],
-    /// A healed cluster finishes the steps that its members have begun by themselves, without a write or a restart.
+    /// Members finish the steps that they have begun by themselves, without a write, an election or a restart.
     Retries = "retries" in ["oracles/retries.rs"],
 }
 

@@ -3,16 +3,20 @@
 //! A write, an election or a restart would repair most missing retries. In half of the runs, clients therefore pause after the
 //! faults until nothing is owed. Leases still expire in that time, so each step must be done once, but not all at the same time.
 //!
+//! An election during the faults would still repair the first steps of a leader, so those are checked after each of its turns.
+//!
 //! To check a further step, add it to [`Step`] and to [`Oracles::owed_steps`]. The oracles `archive`, `v2` and `restore` check
 //! their own steps.
 
 use std::collections::BTreeMap;
 
-use quorate_core::{LeaseId, LogIndex};
+use quorate_core::entry::BASELINE;
+use quorate_core::replica::Replica;
+use quorate_core::{LeaseId, LogIndex, Term};
 
 use super::evidence::Clue;
 use super::liveness::unfinished_level_raise;
-use super::{Oracle, Oracles, Violation};
+use super::{Oracle, Oracles, Verdict, Violation};
 use crate::devices::name::Name;
 use crate::devices::time::{MILLI, Nanos};
 use crate::env::Env;
@@ -47,9 +51,48 @@ impl Step {
 /// Steps, each with a description.
 type Steps = BTreeMap<Step, String>;
 
-/// The leader's commit index at the first check, and the steps that have been owed ever since.
 #[derive(Debug, Default)]
-pub(crate) struct Retries(Option<(LogIndex, Steps)>);
+pub(crate) struct Retries {
+    /// The leader's commit index at the first check after the faults, and the steps that have been owed ever since.
+    owed: Option<(LogIndex, Steps)>,
+    /// The term of a leader that could propose one of its first steps but does not, and since when.
+    idle_leader: Option<(Term, Nanos)>,
+}
+
+impl Retries {
+    /// Checks, after a turn of the leader on machine `member`, that it does not leave one of its first steps undone.
+    pub(super) fn check_leader(&mut self, env: &Env, now: Nanos, member: usize, replica: &Replica) -> Verdict {
+        let (raft, status) = (replica.raft(), replica.raft().status());
+        let may_propose = raft.transfer_target().is_none() && !replica.follows_etcd();
+        let Some(step) = missing_first_step(replica).filter(|_| may_propose) else {
+            self.idle_leader.take_if(|(term, _)| *term == status.term);
+            return Ok(());
+        };
+        // The step may be among the entries that are not applied.
+        if replica.applied_index() < status.last {
+            return Ok(());
+        }
+        self.idle_leader.take_if(|(term, _)| *term != status.term);
+        let (_, since) = *self.idle_leader.get_or_insert((status.term, now));
+        if now <= since + env.setup.knobs.election {
+            return Ok(());
+        }
+        let text = format!("{} leads and has applied its whole log, but does not propose {step}", Name(member));
+        Err(Oracle::Retries.suspicion(text).involving([Clue::Member(member), Clue::WaitedSince(since)]))
+    }
+}
+
+/// Describes a step that a leader takes as soon as it can, if the applied state lacks it.
+fn missing_first_step(leader: &Replica) -> Option<&'static str> {
+    let (raft, applied) = (leader.raft(), leader.copies());
+    let has_initial_voter =
+        || leader.config().initial_members.iter().any(|it| raft.status().config.voters.contains_key(&it.id));
+    if applied.members.iter().next().is_none() && has_initial_voter() {
+        return Some("the records of the initial members");
+    }
+    let is_raise_due = applied.level < BASELINE && raft.feature_level_supported_by_all() >= Some(BASELINE);
+    is_raise_due.then_some("the feature level that all members support")
+}
 
 impl Oracles {
     /// Returns whether the cluster has finished its steps, for which it has waited since the time `began`.
@@ -58,9 +101,9 @@ impl Oracles {
         let Some((leader, raft)) = env.leader().and_then(|leader| Some((leader, env.raft_of(leader)?))) else {
             return if is_late { Err(self.no_progress(env, None, "healing")) } else { Ok(false) };
         };
-        let commit = self.retries.0.as_ref().map_or(raft.status().commit, |(commit, _)| *commit);
+        let commit = self.retries.owed.as_ref().map_or(raft.status().commit, |(commit, _)| *commit);
         let mut owed = self.owed_steps(env, now, leader, commit);
-        if let Some((_, before)) = &self.retries.0 {
+        if let Some((_, before)) = &self.retries.owed {
             owed.retain(|step, _| before.contains_key(step));
         }
         if is_late && !owed.is_empty() {
@@ -71,7 +114,7 @@ impl Oracles {
                 .involving(clues));
         }
         let is_done = owed.is_empty();
-        self.retries.0 = Some((commit, owed));
+        self.retries.owed = Some((commit, owed));
         Ok(is_done)
     }
 
