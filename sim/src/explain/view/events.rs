@@ -249,8 +249,9 @@ impl View<'_> {
     fn add_fault(&mut self, fault: Fault) -> Event {
         let event =
             Event { members: fault.members, ..Event::new(fault.at, Kind::Fault, "simulator".into(), &fault.text) };
+        let is_in_wait = self.focus.waited_since.is_some_and(|since| fault.at >= since);
         self.faults.push(fault);
-        event
+        Event { mark: Mark::Key.only_if(is_in_wait), ..event }
     }
 
     /// Adds an event for each new condition of a member. A crash has its own event. A lack of progress makes key events
