@@ -11,7 +11,10 @@ async fn an_interrupted_check_deletes_exactly_its_own_keys() {
     let server = Server::start(folder.path()).await;
     for words in [&["check", "datascale", "--load", "l", "--prefix", "t/"][..], &["check", "perf", "--prefix", "t/"]] {
         let mut check = Going::start(&server.endpoint, words);
-        while run(&server.endpoint, &["get", "t/", "--prefix", "--keys-only", "--limit=1"]).1.is_empty() {}
+        while run(&server.endpoint, &["get", "t/", "--prefix", "--keys-only", "--limit=1", "--command-timeout=60s"])
+            .1
+            .is_empty()
+        {}
         run(&server.endpoint, &["put", "t/001", "of another client", "--command-timeout=60s"]);
         assert_eq!(check.end(Signal::INT), -Signal::INT.as_raw(), "{words:?}");
         let left = run(&server.endpoint, &["del", "t/", "--prefix", "--prev-kv"]).1;
