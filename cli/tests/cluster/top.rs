@@ -61,6 +61,23 @@ async fn top_needs_root_and_names_writers_and_watchers() {
     assert!(!seen.contains("/other"), "{seen}");
 }
 
+/// Returns the output of `top` for an interval in which at least two scans have ended. A job counts only if it begins and
+/// ends while the member is counting, so a busy machine needs a longer interval.
+fn sample_with_a_whole_scan(endpoint: &str) -> String {
+    for seconds in [0.5, 2.0, 8.0, 32.0] {
+        let interval = format!("--interval={seconds}s");
+        let (code, output, error) =
+            run(endpoint, &["top", "--sort=time", "--count=1", &interval, "--depth=1", "-w", "json"]);
+        assert_eq!(code, Some(0), "{error}");
+        let sample: serde_json::Value = serde_json::from_str(&output).unwrap();
+        let scanned = sample["prefixes"].as_array().into_iter().flatten().find(|row| row["name"] == "/scanned/");
+        if scanned.is_some_and(|row| row["calls"].as_f64().unwrap() * seconds > 1.5) {
+            return output;
+        }
+    }
+    panic!("no interval has had two scans");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_few_scans_take_more_server_time_than_many_small_reads() {
     let folder = tempfile::tempdir().unwrap();
@@ -92,10 +109,9 @@ async fn a_few_scans_take_more_server_time_than_many_small_reads() {
             }
         };
         let endpoint = server.endpoint.clone();
-        let words = ["top", "--sort=time", "--count=1", "--interval=500ms", "--depth=1", "-w", "json"];
-        let top = tokio::task::spawn_blocking(move || run(&endpoint, &words));
-        let (_, output, error) = tokio::select! { ended = top => ended.unwrap(), never = load => never };
-        assert!(output.contains(r#""prefixes":[{"name":"/scanned/""#), "{output}{error}");
+        let top = tokio::task::spawn_blocking(move || sample_with_a_whole_scan(&endpoint));
+        let output = tokio::select! { ended = top => ended.unwrap(), never = load => never };
+        assert!(output.contains(r#""prefixes":[{"name":"/scanned/""#), "{output}");
     }
 }
 
