@@ -120,7 +120,9 @@ fn the_seed_chooses_no_setting_of_a_what_if_scenario() {
     assert_eq!((first.knobs.heartbeat, first.knobs.election), (100 * MILLI, SECOND));
     assert_eq!((first.members, first.machines(), first.admins()), (5, 6, 0));
     let lines = first.setting_lines();
-    assert!(lines.iter().all(|line| !line.ends_with("=on") && !line.contains(THRESHOLD)), "{lines:?}");
+    // A server checks changes of the membership strictly by default.
+    assert_eq!(Vec::from_iter(lines.iter().filter(|line| line.ends_with("=on"))), ["set strict-changes=on"]);
+    assert!(lines.iter().all(|line| !line.contains(THRESHOLD)), "{lines:?}");
     for setup in (1..200).map(|seed| read(seed, REGIONS).unwrap()) {
         assert_eq!(setup.setting_lines(), lines, "seed {}", setup.seed);
         assert_eq!((setup.churn, setup.network, setup.classes), (first.churn, first.network, Classes::default()));
