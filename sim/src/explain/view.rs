@@ -130,6 +130,7 @@ mod tests {
         set election=1s\n\
         set network-delay=1ms\n\
         set network-jitter=1ms\n\
+        set catchup-entries=100000\n\
         set drills=off\n\
     ";
 
