@@ -258,11 +258,14 @@ impl Host<'_> {
         }
     }
 
-    /// Schedules another attempt to start the member, unless it was removed.
+    /// Schedules another attempt to start the member, unless its removal is complete.
     fn retry_start(&mut self, now: Nanos, machine: usize) {
         let id = self.env.machines[machine].id.expect("only a machine with a member is started");
-        if self.oracles.membership.is_removed(id) {
-            // The member was removed, so the cluster does not need it.
+        let membership = &self.oracles.membership;
+        // The cluster may need the vote of a removed member until it has committed a configuration without it.
+        let may_vote =
+            membership.active_configs().any(|it| it.voters.contains_key(&id) || it.outgoing.contains_key(&id));
+        if membership.is_removed(id) && !may_vote {
             self.env.retire(now, machine, id);
             return;
         }
