@@ -6,6 +6,7 @@ use crate::components::Body::Plain;
 use crate::components::{Outcome, Test};
 
 mod bootstrap;
+mod listening;
 mod solo;
 mod strangers;
 
@@ -20,6 +21,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "raft/late-member" => Plain(|rng| repeat(15, strangers::late_member, rng)),
     /// An empty member asks again if a peer's disk changes.
     "raft/new-cluster" => Plain(|rng| repeat(3, strangers::new_cluster, rng)),
+    /// The only initial member listens for peers again if its process was suspended.
+    "raft/lone-member" => Plain(listening::suspended),
     /// An empty or restored member starts, waits or recovers as a model predicts.
     "protocol/bootstrap" => Plain(|rng| repeat(20, bootstrap::decide, rng)),
 };

@@ -62,10 +62,14 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/rebuild" => Plain(rebuild::second_failure),
     /// A member that gets room before its rebuild has begun keeps its copy.
     "protocol/rebuild-averted" => Plain(rebuild::room_in_time),
+    /// A rebuild for lack of room counts as corruption once the member finds its state damaged.
+    "protocol/rebuild-damaged" => Plain(rebuild::damaged_after_all),
     /// A short disk, a large index and a hung applier overlap, and the effect of each lasts as long as its cause.
     "protocol/several-causes" => Plain(causes::overlap),
     /// A member takes no snapshot whose index would not fit.
     "protocol/large-snapshot": policy => Plain(memory::refuse_snapshot),
+    /// A follower whose disk has no room for a chunk steps aside for a pause, and then takes a snapshot.
+    "protocol/full-receiver": policy => Plain(snapshots::full_disk),
     /// A chunk is repeated only after a probe has overtaken it.
     "protocol/lost-chunk" => Plain(snapshots::resend),
     /// A follower that loads snapshots slowly gets no snapshot that became outdated while it waited.

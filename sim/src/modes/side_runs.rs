@@ -15,10 +15,11 @@ const LATER_ONE_IN: u64 = 100;
 /// A test runs with as many seeds in one turn as take this many microseconds, but at least once.
 const TURN_MICROS: u64 = 16_000;
 /// These tests keep reaching new situations with further seeds, so their turns take this many microseconds instead.
-const LONG_TURNS: [(&str, u64); 5] = [
+const LONG_TURNS: [(&str, u64); 6] = [
     ("protocol/storm", 900_000),
     ("protocol/small-runs", 250_000),
-    ("member/archive-storm", 300_000),
+    ("member/archive-storm", 400_000),
+    ("exercise/keys", 100_000),
     ("exercise/long-keys", 150_000),
     ("exercise/restores", 50_000),
 ];

@@ -18,12 +18,14 @@ const STEPS: u32 = 400;
 /// After the faults, the archive must recover within this many writes, one per 10 seconds.
 const RECOVERY_WRITES: u32 = 100;
 
-const CONDITIONS: [Condition; 15] = [
+const CONDITIONS: [Condition; 17] = [
     Condition::Down,
     Condition::Hung,
     Condition::Slow(SECOND),
     Condition::SlowToList(20 * SECOND),
+    Condition::SlowHeads(20 * SECOND),
     Condition::Locked,
+    Condition::Unreadable("heads"),
     Condition::Unreadable("/base/"),
     Condition::Unreadable("/log/"),
     Condition::Full,
@@ -71,7 +73,7 @@ fn draw_config(rng: &mut Rng) -> Config {
     config.base_pause = Duration::from_secs(3);
     config.check_interval = Duration::from_secs(8);
     config.retention = one_of(rng, &[None, Some(5), Some(40)]).map(Duration::from_secs);
-    config.object_bytes = one_of(rng, &[8 << 10, 64 << 10]);
+    config.object_bytes = one_of(rng, &[2_000, 64 << 10]);
     config.merged_segments = 3;
     config.page_names = one_of(rng, &[4, 50]);
     config

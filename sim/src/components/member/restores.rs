@@ -12,9 +12,10 @@ use quorate_core::request::{KeyRange, Lease, RangeRequest};
 use quorate_core::restore::{self, Chunk, Failure, Size};
 use quorate_core::rng::Rng;
 use quorate_core::store::Backup;
+use quorate_core::v2::{Path, Watch};
 use quorate_core::{Blob, Instant, LeaseId, Revision, Ttl};
 use quorate_member::client::restore::{Action, Ending, Pause, Plan, Request, Restore};
-use quorate_member::status::{Code, Status};
+use quorate_member::status::{Code, Status, UNREACHABLE};
 
 use super::SECOND;
 use super::logins::enable_auth;
@@ -40,10 +41,11 @@ struct Saved {
 pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     let saved = take_backup(rng)?;
     member.author = Author::Member;
-    member.apply(Author::Member, Command::RaiseFeatureLevel(BASELINE))?;
-    let refusal = member.call(BeginRestoreRequest { id: 1, ..Default::default() }).err();
-    same!("the refusal before an upgrade is finalized", refusal.map(|it| it.code), Some(Code::FailedPrecondition));
-    member.apply(Author::Member, Command::RaiseFeatureLevel(FEATURE_LEVEL))?;
+    for (code, next) in [(Code::Unavailable, BASELINE), (Code::FailedPrecondition, FEATURE_LEVEL)] {
+        let refusal = member.call(BeginRestoreRequest { id: 1, ..Default::default() }).err();
+        same!("the refusal below feature level {next}", refusal.map(|it| it.code), Some(code));
+        member.apply(Author::Member, Command::RaiseFeatureLevel(next))?;
+    }
     if rng.chance(1, 3) {
         member.apply(Author::Member, restore::Command::Await)?;
     } else {
@@ -92,14 +94,17 @@ fn add_users_and_v2_data(member: &mut Standalone, rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
-/// A bump raises the revision and a used v2 index, unless the cluster awaits a restore.
+/// A bump raises the revision and a used v2 index, and ends the v2 watches, unless the cluster awaits a restore.
 fn check_bump(member: &mut Standalone) -> Outcome {
     let before = member.store.view();
+    let mut watch =
+        succeeds("a v2 watch", Watch::new(before.v2(), succeeds("a path", Path::parse("/k"))?, false, None))?;
     member.apply(Author::Member, bump::Command { bump: Bump::By(10), only_at: None })?;
     let (after, amount) = (member.store.view(), if before.restore().is_awaited() { 0 } else { 10 });
     same!("the revision after a bump", after.revision(), Revision(before.revision().0 + amount));
     let index = before.v2().index();
     require!(before.v2().is_unused() || after.v2().index() == index + 10, "a bump leaves the v2 index at {index}");
+    same!("whether a v2 watch fails after a bump", watch.poll(after.v2()).is_err(), !before.v2().is_unused());
     Ok(())
 }
 
@@ -150,7 +155,7 @@ fn attempt(member: &mut Standalone, saved: &Saved, id: u64, rng: &mut Rng) -> Ou
 /// Runs the client to its end, and then delivers the calls that are still on their way.
 fn run_client(member: &mut Standalone, saved: &Saved, plan: Plan, rng: &mut Rng) -> Outcome<Ending> {
     let is_approved = rng.chance(9, 10);
-    let pause = if is_approved { SECOND / 20 } else { 10 * SECOND };
+    let mut pause = if is_approved { SECOND / 20 } else { 10 * SECOND };
     let (mut now, mut chunks) = (Instant(0), saved.chunks.iter().cloned());
     let (mut client, mut actions, mut late) = (Restore::new(now, plan), Vec::new(), Vec::new());
     for _ in 0..STEPS_MAX {
@@ -169,6 +174,8 @@ fn run_client(member: &mut Standalone, saved: &Saved, plan: Plan, rng: &mut Rng)
             _ => match actions.swap_remove(below(rng, actions.len())) {
                 Action::Call(request) => client.answered(now, request.step(), send(member, request, &mut late, rng)),
                 Action::ReadChunk { .. } => client.chunk_read(now, chunks.next()),
+                // The save hangs.
+                Action::Save if rng.chance(1, 10) => pause = SECOND,
                 Action::Save if rng.chance(2, 3) => {
                     client.saving(now);
                     actions.push(Action::Save);
@@ -218,6 +225,7 @@ fn send(
         0 => return Err(Error::NotSupportedForLearner.into()),
         1 => drop(execute(member, request)),
         2 | 3 => late.push(request),
+        4 => return Err(Status::new(Code::Unavailable, UNREACHABLE)),
         _ => return execute(member, request),
     }
     Err(Status::new(one_of(rng, &[Code::Unavailable, Code::DeadlineExceeded]), "the member has not answered"))

@@ -2,6 +2,7 @@
 
 use quorate_api::{etcdserverpb as pb, mvccpb};
 use quorate_core::Instant;
+use quorate_core::knob::Knob;
 use quorate_core::rng::Rng;
 use quorate_member::proxy::cache::{Cache, Lookup, Read};
 
@@ -33,6 +34,29 @@ pub(super) fn run(rng: &mut Rng) -> Outcome {
     let read = miss(&cache, 1, false)?;
     finish(&mut cache, read, 3, 1)?;
     same!("a reply from before a restore", keys.filter_map(|key| cached(&cache, key)).next(), None);
+
+    cache.compacted(9);
+    let read = miss(&cache, 0, true)?;
+    finish(&mut cache, read, 8, 1)?;
+    same!("a reply that no watch could continue", cached(&cache, 0), None);
+
+    Knob::CachedReplies.set(4);
+    for key in 0..10 {
+        let read = miss(&cache, key, true)?;
+        finish(&mut cache, read, 9, 1)?;
+        require!((1..=4).contains(&cache.replies()), "a cache for 4 replies has {}", cache.replies());
+    }
+    check_order()
+}
+
+/// A proxy that orders its replies repeats a read whose member lags, as a linearizable one.
+fn check_order() -> Outcome {
+    let mut cache = Cache::new(true, CACHE_BYTES);
+    let first = miss(&cache, 0, true)?;
+    finish(&mut cache, first, 8, 1)?;
+    let second = miss(&cache, 1, true)?;
+    let repeated = cache.finish(second, &reply(7, 1));
+    same!("whether the repeated read is serializable", repeated.map(|it| it.request().serializable), Some(false));
     Ok(())
 }
 
@@ -53,10 +77,13 @@ fn cached(cache: &Cache, key: u64) -> Option<i64> {
     reply.header.map(|header| header.revision)
 }
 
-fn finish(cache: &mut Cache, read: Read, revision: i64, value_bytes: usize) -> Outcome {
+fn reply(revision: i64, value_bytes: usize) -> pb::RangeResponse {
     let header = Some(pb::ResponseHeader { revision, ..Default::default() });
     let kvs = vec![mvccpb::KeyValue { value: vec![0; value_bytes].into(), ..Default::default() }];
-    let repeated = cache.finish(read, &pb::RangeResponse { header, kvs, ..Default::default() });
-    require!(repeated.is_none(), "a read is repeated although the proxy does not order its replies");
+    pb::RangeResponse { header, kvs, ..Default::default() }
+}
+
+fn finish(cache: &mut Cache, read: Read, revision: i64, value_bytes: usize) -> Outcome {
+    require!(cache.finish(read, &reply(revision, value_bytes)).is_none(), "a read is repeated without need");
     Ok(())
 }

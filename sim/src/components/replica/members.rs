@@ -98,6 +98,9 @@ pub(super) fn baseline(rng: &mut Rng) -> Outcome {
     cluster.run(2 * SECOND);
     let write =
         v2::Command::Write(v2::Write { path: v2::Path::parse("/k").expect("a valid path"), ..v2::Write::default() });
+    let early = cluster.request(ONE, Request::Command(write.clone().into()));
+    cluster.run(4 * SECOND);
+    same!("a write that has waited too long", cluster.outcome(early), Some(Err(Error::FeatureLevelTooLow)));
     let request = cluster.request(any_member(rng, 2), Request::Command(write.into()));
     same!("the level while a member is down", cluster[ONE].store.feature_level(), old_level);
     cluster.cut_off.clear();

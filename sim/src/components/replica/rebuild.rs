@@ -4,6 +4,7 @@ use quorate_core::entry::RecoveryState;
 use quorate_core::raft::Body;
 use quorate_core::replica::io::{Input, Output};
 use quorate_core::replica::space::{Measurement, Room};
+use quorate_core::request::Alarm;
 use quorate_core::rng::Rng;
 use quorate_core::{Incarnation, NodeId};
 
@@ -161,5 +162,19 @@ pub(super) fn room_in_time(rng: &mut Rng) -> Outcome {
     site.run(100);
     same!("the rebuilds", site.rebuilds, 0);
     suspect_unless!(!site.cluster[THREE].replica.is_aside(), "a member that has room again stays out of service");
+    Ok(())
+}
+
+/// Member 3 asks for its exclusion, but its requests are lost. It then finds damage, which the others must not take for a lack of room.
+pub(super) fn damaged_after_all(rng: &mut Rng) -> Outcome {
+    let mut site = Site::with_member_aside(rng)?;
+    site.cluster[THREE].loses = |it| matches!(body(it), Some(Body::Damaged { .. }));
+    site.run(150);
+    let alarm = Alarm::excluding(THREE, site.cluster[THREE].replica.raft().identity().incarnation);
+    let is_for_room = |site: &Site| [ONE, TWO].map(|id| site.cluster[id].replica.is_exclusion_for_room(alarm));
+    suspect_unless!(is_for_room(&site) == [true; 2], "a member without room does not announce its rebuild");
+    site.cluster.step(THREE, Input::Damaged);
+    site.run(1 + rng.below(10));
+    same!("whether the rebuild of a damaged member only makes room", is_for_room(&site), [false; 2]);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Snapshot transfers over broken links.
 
 use quorate_core::command::Command;
-use quorate_core::replica::io::Output;
+use quorate_core::replica::io::{Input, Output};
 use quorate_core::replica::{PeerMessage, SnapshotChunk, SnapshotId};
 use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rng::Rng;
@@ -61,6 +61,22 @@ pub(super) fn fail(rng: &mut Rng) -> Outcome {
 
     let hands_over = [losing, broken, slow].iter().any(|it| it[ONE].replica.last_handover().is_some());
     require!(!hands_over, "the leader hands over because of a follower's link");
+    Ok(())
+}
+
+/// The disk fills up although no measurement has predicted it, so only time can end the follower's refusal.
+pub(super) fn full_disk(rng: &mut Rng) -> Outcome {
+    let mut cluster = begin_transfer(rng)?;
+    cluster[THREE].holds = WRITES;
+    cluster.resume(ONE);
+    cluster[THREE].held.clear();
+    cluster.resume(THREE);
+    cluster.step(THREE, Input::SnapshotOutOfSpace);
+    cluster.run(4 * SECOND);
+    require!(cluster[THREE].replica.is_aside(), "a follower that cannot store its snapshot stays in service");
+    same!("the snapshots during the pause", cluster[THREE].count(RESTORES), 0);
+    cluster.run(30 * SECOND);
+    same!("the state after the pause", cluster[THREE].store.applied(), cluster[ONE].store.applied());
     Ok(())
 }
 
