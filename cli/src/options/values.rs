@@ -81,6 +81,14 @@ impl Decoder {
             let is_same = before.value == after.value;
             lines.push(if is_same { "(the same value)" } else { "(the values differ only in hidden parts)" }.into());
         }
+        if let (Some(before), Some(after)) = (before, after) {
+            // In the diff, this change is only a mark on an empty line.
+            if after.value.strip_suffix(b"\n") == Some(&before.value[..]) {
+                lines.push("(only a final newline is added)".into());
+            } else if before.value.strip_suffix(b"\n") == Some(&after.value[..]) {
+                lines.push("(only a final newline is removed)".into());
+            }
+        }
         let leases = [before, after].map(|kv| kv.map_or(0, |kv| kv.lease));
         if after.is_some() && leases[0] != leases[1] {
             let [old, new] = leases.map(|id| if id == 0 { "none".to_owned() } else { format!("{id:016x}") });

@@ -66,20 +66,24 @@ impl<'a> Source<'a> {
 
     /// Reads and checks the whole source. It blocks.
     pub(super) fn read(&self, client: &Client, contents: &mut Contents<'_>) -> Result<()> {
-        let (name, result) = match *self {
+        match *self {
             Self::Prefix(prefix) => {
                 let stored = Stored::in_cluster(client.silent_twin(), Keys::new(prefix.as_bytes(), Filter::All), 0)?;
                 let refuse = |reason: String| refusal(prefix, &reason);
-                return stored.each(|entry| contents.add(entry, Some(prefix.as_bytes())).map_err(refuse));
+                stored.each(|entry| contents.add(entry, Some(prefix.as_bytes())).map_err(refuse))
             }
             Self::Directory { path, includes_hidden } => {
-                let checked = check_destination(contents);
-                (path, checked.and_then(|()| directory::read(Path::new(path), includes_hidden, contents)))
+                check_destination(contents)?;
+                directory::read(Path::new(path), includes_hidden, contents).map_err(|reason| refusal(path, &reason))
             }
-            Self::File(path, format) if is_stdin(path) => ("stdin", read_stdin(format, contents)),
-            Self::File(path, format) => (path, read_file(Path::new(path), format, contents)),
-        };
-        result.map_err(|reason| refusal(name, &reason))
+            Self::File(path, format) => {
+                let found = match is_stdin(path) {
+                    true => read_stdin(format, contents).map_err(|reason| refusal("stdin", &reason))?,
+                    false => read_file(Path::new(path), format, contents).map_err(|reason| refusal(path, &reason))?,
+                };
+                if found == Format::Lines { Ok(()) } else { check_destination(contents) }
+            }
+        }
     }
 }
 
@@ -130,7 +134,7 @@ impl Format {
     ) -> std::result::Result<(), String> {
         match self {
             Self::Lines => read::read(file, progress, contents),
-            Self::Document(syntax) => check_destination(contents).and_then(|()| document::read(file, syntax, contents)),
+            Self::Document(syntax) => document::read(file, syntax, contents),
         }
     }
 }
@@ -151,22 +155,28 @@ fn other_prefix(args: &Args) -> Result<&str> {
 }
 
 /// Fails if the destination would run into the first name of a directory or a document, as in `appdb/host`.
-fn check_destination(contents: &Contents<'_>) -> std::result::Result<(), String> {
+fn check_destination(contents: &Contents<'_>) -> Result<()> {
     let selection = contents.selection;
     match selection.destination.filter(|it| selection.prefix.is_none() && !it.is_empty() && !it.ends_with('/')) {
-        Some(prefix) => Err(format!("--dest-prefix must end with a slash, as in {}", quote(format!("{prefix}/")))),
+        Some(prefix) => Err(Failure::bad_args(format!(
+            "--dest-prefix must end with a slash, as in {}",
+            quote(format!("{prefix}/"))
+        ))),
         None => Ok(()),
     }
 }
 
-fn read_stdin(format: Option<Format>, contents: &mut Contents<'_>) -> std::result::Result<(), String> {
+/// Reads stdin, and returns its format.
+fn read_stdin(format: Option<Format>, contents: &mut Contents<'_>) -> std::result::Result<Format, String> {
     let mut stdin = io::stdin().lock();
     // The spinner waits for the input, because it would erase the password prompt of `export`.
     stdin.fill_buf().map_err(|error| go::system_error(&error))?;
-    format.unwrap_or(Format::Lines).read(stdin, &Progress::endless("checking the input"), contents)
+    let format = format.unwrap_or(Format::Lines);
+    format.read(stdin, &Progress::endless("checking the input"), contents).map(|()| format)
 }
 
-fn read_file(path: &Path, format: Option<Format>, contents: &mut Contents<'_>) -> std::result::Result<(), String> {
+/// Reads a file, and returns its format.
+fn read_file(path: &Path, format: Option<Format>, contents: &mut Contents<'_>) -> std::result::Result<Format, String> {
     let file = File::open(path).map_err(|error| go::system_error(&error))?;
     let mut start = Vec::new();
     (&file).take(START_BYTES).read_to_end(&mut start).map_err(|error| go::system_error(&error))?;
@@ -174,7 +184,7 @@ fn read_file(path: &Path, format: Option<Format>, contents: &mut Contents<'_>) -
     let progress = Progress::bytes();
     progress.set_total(file.metadata().map_or(0, |metadata| metadata.len()));
     progress.say("checking the file");
-    format.read(start.as_slice().chain(file), &progress, contents)
+    format.read(start.as_slice().chain(file), &progress, contents).map(|()| format)
 }
 
 fn refusal(name: &str, reason: &str) -> Failure {

@@ -144,6 +144,10 @@ fn documents_and_filtered_exports_are_imported() {
         assert_eq!(shell.ok("get a/ --prefix"), "a/db/hosts/0\n007\na/db/hosts/1\n\na/db/tls\nno\na/version\n1.10\n");
         assert_eq!(shell.ok(&format!("import {} --dest-prefix=a/", tree.at("a.json"))), "Done: 4 unchanged.\n");
         assert_eq!(piped("a.yaml", &["--format=yaml", "--dest-prefix=a/"]), "Done: 4 unchanged.\n");
+        shell.fails(&format!("import {} --dest-prefix=a", tree.at("a.yaml")), 128, "must end with a slash");
+        tree.write("newline.yaml", "version: |\n  1.10\n");
+        let plan = shell.ok(&format!("import {} --dest-prefix=a/ --dry-run", tree.at("newline.yaml")));
+        assert!(plan.contains("  (only a final newline is added)\n"), "{plan}");
         assert!(piped("a.json", &[]).contains("add --format json"));
         shell.fails(&format!("import {}", tree.at("twice.yml")), 3, "line 3: the key \"a/b\" appears for the second");
 
@@ -192,7 +196,7 @@ fn a_bad_directory_is_refused_before_any_call() {
         fs::remove_file(&link).unwrap();
     }
     Shell("unix://none").fails(&format!("{import} --max-request-bytes=4"), 3, "larger than --max-request-bytes");
-    Shell("unix://none").fails(&format!("{import} --dest-prefix=app"), 3, "must end with a slash");
+    Shell("unix://none").fails(&format!("{import} --dest-prefix=app"), 128, "must end with a slash");
     std::os::unix::net::UnixListener::bind(&link).unwrap();
     Shell("unix://none").fails(&import, 3, "neither a regular file nor a directory");
 }
