@@ -81,6 +81,18 @@ fn a_write_takes_the_round_trips_from_its_client_to_a_quorum() {
 
 #[test]
 #[ignore = "slow: simulates several runs"]
+fn the_writer_begins_on_the_nearest_member() {
+    let path = file("nearest", "set members=5\nlink from=m4,m5 round-trip=70ms\nset clients-near=m2");
+    for seed in 0..6 {
+        let (_, log) = run(&[&format!("--seed={seed}"), "--log", "--schedule", path.to_str().unwrap()]);
+        let first = log.lines().find(|line| line.contains("put failover")).expect("the writer writes");
+        assert!(first.contains(" to m2: "), "seed {seed}: {first}");
+    }
+    fs::remove_file(path).unwrap();
+}
+
+#[test]
+#[ignore = "slow: simulates several runs"]
 fn an_outage_loses_the_leases_that_it_outlasts() {
     let lost = |ttl: &str| {
         let log = log("leases", &format!("set lease-ttl={ttl}\n3s power member=m1,m2 down=6s"));

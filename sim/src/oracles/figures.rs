@@ -57,6 +57,11 @@ impl Figures {
         }
     }
 
+    /// Returns the time at which the measurement begins, even if no write has been acknowledged.
+    pub(crate) fn first_fault(&self) -> Nanos {
+        self.first_fault
+    }
+
     pub(crate) fn observe_write(&mut self, began: Nanos, now: Nanos) {
         self.writes.push((began, now));
     }

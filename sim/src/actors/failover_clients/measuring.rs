@@ -29,10 +29,18 @@ const HOLDERS: usize = 3;
 const FIRST_NUMBER: usize = 8;
 /// The pause of a holder before it asks for a new lease.
 const GRANT_PAUSE: Nanos = 100 * MILLI;
+/// The time between the first grants of two holders.
+const HOLDER_OFFSET: Nanos = 200 * MILLI;
+/// The clients wait at most this many election timeouts for the cluster to start.
+const START_TIMEOUTS: u64 = 5;
+/// The time between two looks at a cluster that is starting.
+const START_POLL: Nanos = 10 * MILLI;
 
 pub(crate) struct MeasuringClients {
     links: Range<usize>,
     clients: Vec<Client>,
+    /// Whether the wait for the start of the cluster is over.
+    has_begun: bool,
     pub(crate) figures: Figures,
 }
 
@@ -59,23 +67,39 @@ impl MeasuringClients {
         let mut clients = Vec::new();
         for (number, link) in links.clone().enumerate() {
             let at = setup.clients_from + env.client_links[link].rng.below(what_if.write_interval);
-            let (role, jobs) = match number {
-                0 => (Role::Writer { next_put: at, interval: what_if.write_interval }, Vec::new()),
-                _ => (Role::Holder { ttl, lease: None }, vec![grant(ttl, at + number as Nanos * 200 * MILLI)]),
+            let role = match number {
+                0 => Role::Writer { next_put: at, interval: what_if.write_interval },
+                _ => Role::Holder { ttl, lease: None },
             };
             let endpoints = Endpoints::placed(env, what_if, FIRST_NUMBER + number, link);
-            let mut client = Client { endpoints, role, jobs, wake_at: None };
+            let mut client = Client { endpoints, role, jobs: Vec::new(), wake_at: None };
             client.wake_by(env, at.min(setup.duration));
             clients.push(client);
         }
-        Some(Self { links, clients, figures: Figures::new(&setup) })
+        Some(Self { links, clients, has_begun: false, figures: Figures::new(&setup) })
     }
 
     fn step(&mut self, context: &mut Context<'_>, link: usize) {
         self.figures.observe_leaders(context.now, context.oracles.consensus.terms_led());
-        if context.now < context.env.setup.duration {
-            self.clients[link - self.links.start].step(context, &mut self.figures);
+        let (now, end) = (context.now, context.env.setup.duration);
+        if now >= end {
+            return;
         }
+        self.has_begun = self.has_begun || self.may_begin(context.env, now);
+        let client = &mut self.clients[link - self.links.start];
+        if self.has_begun {
+            client.step(context, &mut self.figures);
+        } else {
+            client.wake_by(context.env, end.min(now + START_POLL));
+        }
+    }
+
+    /// Whether all members serve, or the clients cannot wait for that. A client stays with the first member that answers, and
+    /// in a cluster that is starting, that may be a distant one.
+    fn may_begin(&self, env: &Env, now: Nanos) -> bool {
+        let serves = |member: usize| env.machines[member].connections.ready_at.is_some() && env.is_in_touch(member);
+        let deadline = self.figures.first_fault().min(START_TIMEOUTS * env.setup.knobs.election);
+        now >= deadline || env.members().into_iter().all(serves)
     }
 }
 
@@ -133,7 +157,12 @@ impl Client {
                 }
                 Instant(*next_put)
             }
-            Role::Holder { lease, .. } => {
+            Role::Holder { ttl, lease } => {
+                // Each job of a holder has a successor, so this is its first step.
+                if self.jobs.is_empty() {
+                    let position = (self.endpoints.number - FIRST_NUMBER - 1) as Nanos;
+                    self.jobs.push(grant(*ttl, now.0 + position * HOLDER_OFFSET));
+                }
                 if lease.take_if(|(_, lease)| now >= lease.lost_at()).is_some() {
                     figures.observe_lost_lease(now.0);
                 }
