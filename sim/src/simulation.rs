@@ -6,6 +6,7 @@ use quorate_core::knob::Knob;
 use quorate_core::reach::{self, Mark};
 
 use crate::actors::Actors;
+#[cfg(test)]
 use crate::actors::failover_clients::FailoverClients;
 use crate::actors::failover_clients::measuring::MeasuringClients;
 use crate::actors::proxy::Proxy;
@@ -134,6 +135,7 @@ impl World {
         self.env.events.now()
     }
 
+    #[cfg(test)]
     pub(crate) fn failover_clients(&mut self) -> &mut FailoverClients {
         &mut self.actors.failover_clients
     }

@@ -131,8 +131,12 @@ fn print_run(
     for fault in report.missed_faults.iter().filter(|_| run.schedule.is_some()) {
         writeln!(out, "this fault did not happen: {fault}")?;
     }
-    for Measurement { figure, value, .. } in &report.figures {
-        writeln!(out, "{figure}: {}", figure.format(*value))?;
+    if !report.figures.is_empty() {
+        writeln!(out, "figures of the measuring clients, until the faults end:")?;
+        for Measurement { figure, value, .. } in &report.figures {
+            writeln!(out, "  {figure}: {}", figure.format(*value))?;
+        }
+        writeln!(out, "the counters below cover all clients, and include the faults of the final checks")?;
     }
     // A pipe or a file always gets all counters, because scripts parse them.
     if !arguments.verbose && io::stdout().is_terminal() {

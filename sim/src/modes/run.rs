@@ -58,7 +58,7 @@ pub(crate) fn report(mut world: World, verdict: Verdict) -> Report {
         marks: reach::reached_by_thread(),
         first_hits: std::mem::take(&mut world.first_hits),
         migration: world.migration.as_ref().map(|migration| migration.counts()),
-        failover: world.failover_clients().counts,
+        failover: world.failover_counts(),
         lasting_faults: Vec::new(),
         hash: world.env.trace.hash(),
         events: world.env.trace.events(),

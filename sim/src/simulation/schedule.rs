@@ -1,6 +1,7 @@
 //! Injects the faults of the schedule, and records which of them have happened.
 
 use super::World;
+use crate::actors::failover_clients::Counts;
 use crate::devices::time::Nanos;
 use crate::oracles::figures::Figures;
 use crate::oracles::{Verdict, Violation};
@@ -42,6 +43,15 @@ impl World {
             actors.admins.plan_change(env, now, line, fault);
         }
         Ok(has_happened)
+    }
+
+    /// Returns the counters of all clients that run the failover policy, including the measuring ones.
+    pub(crate) fn failover_counts(&self) -> Counts {
+        let mut counts = self.actors.failover_clients.counts;
+        if let Some(clients) = &self.actors.measuring_clients {
+            counts += clients.counts;
+        }
+        counts
     }
 
     /// Returns what the measuring clients have seen, if the run is a what-if scenario.

@@ -42,6 +42,7 @@ pub(crate) struct MeasuringClients {
     /// Whether the wait for the start of the cluster is over.
     has_begun: bool,
     pub(crate) figures: Figures,
+    pub(crate) counts: Counts,
 }
 
 struct Client {
@@ -76,7 +77,7 @@ impl MeasuringClients {
             client.wake_by(env, at.min(setup.duration));
             clients.push(client);
         }
-        Some(Self { links, clients, has_begun: false, figures: Figures::new(&setup) })
+        Some(Self { links, clients, has_begun: false, figures: Figures::new(&setup), counts: Counts::default() })
     }
 
     fn step(&mut self, context: &mut Context<'_>, link: usize) {
@@ -111,7 +112,9 @@ impl Actor for Option<MeasuringClients> {
     fn step(&mut self, env: &mut Env, oracles: &mut Oracles, now: Nanos, link: usize, _: u64) {
         let Some(all) = self else { return };
         if all.clients[link - all.links.start].wake_at.take_if(|at| *at <= now).is_some() {
-            all.step(&mut Context { env, oracles, counts: &mut Counts::default(), flaw: None, now }, link);
+            let mut counts = Counts::default();
+            all.step(&mut Context { env, oracles, counts: &mut counts, flaw: None, now }, link);
+            all.counts += counts;
         }
     }
 
@@ -124,10 +127,12 @@ impl Actor for Option<MeasuringClients> {
         answer: Option<Answer>,
     ) -> Verdict {
         let Some(all) = self else { return Ok(()) };
-        let context = &mut Context { env, oracles, counts: &mut Counts::default(), flaw: None, now };
+        let mut counts = Counts::default();
+        let context = &mut Context { env, oracles, counts: &mut counts, flaw: None, now };
         if all.clients[call.client - all.links.start].endpoints.receive(context, call.call, answer)? {
             all.step(context, call.client);
         }
+        all.counts += counts;
         Ok(())
     }
 
@@ -172,7 +177,10 @@ impl Client {
         self.endpoints.poll(context);
         for mut job in std::mem::take(&mut self.jobs) {
             let next = match job.advance(context, &mut self.endpoints) {
-                Some(ended) => self.role.next_job(figures, now, &job, ended),
+                Some(ended) => {
+                    context.counts.calls += u64::from(matches!(ended, Ended::Replied(_)));
+                    self.role.next_job(figures, now, &job, ended)
+                }
                 None => Some(job),
             };
             self.jobs.extend(next);
