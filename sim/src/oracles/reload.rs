@@ -6,6 +6,7 @@ use quorate_core::parallel::{Parallel, Sequential};
 use quorate_core::rows::Rows;
 use quorate_core::store::Store;
 
+use super::evidence::Clue;
 use super::{Oracle, Verdict};
 use crate::devices::name::Name;
 
@@ -28,7 +29,11 @@ impl Parallel for Staging {
 /// The rows cannot be loaded, or give a different state. Keys are not compared, because client reads check them
 /// constantly.
 pub(crate) fn check(member: usize, store: &Store, rows: &(dyn Rows + Sync)) -> Verdict {
-    let fail = |text: String| Err(Oracle::Reload.violation(format!("{member} {text}", member = Name(member))));
+    let fail = |text: String| {
+        Err(Oracle::Reload
+            .violation(format!("{member} {text}", member = Name(member)))
+            .involving([Clue::Member(member)]))
+    };
     let state = |store: &Store| {
         let view = store.view();
         let (alarms, revisions) = (view.alarms().collect::<Vec<_>>(), (view.revision(), view.compacted()));

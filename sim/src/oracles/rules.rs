@@ -57,7 +57,9 @@ fn require(holds: bool, rule: &'static str) -> Check {
 }
 
 fn abridged(value: &impl Debug) -> String {
-    format!("{value:?}").chars().take(SHOWN_MAX).collect()
+    let text = format!("{value:?}");
+    let ellipsis = (text.chars().count() > SHOWN_MAX).then_some('…');
+    text.chars().take(SHOWN_MAX).chain(ellipsis).collect()
 }
 
 /// The first deadline or policy that a step has missed.
@@ -197,7 +199,7 @@ impl Observer for Checker {
             Observation::Offered { to, offer, answers_read } => {
                 raft.check_offer(member.raft(), to, offer, answers_read).map_err(|rule| Breach {
                     class: Class::Contradiction,
-                    text: format!("{rule}: at {now:?}, in {:?}, with {offer:?} to {to:?}", member.raft().status()),
+                    text: format!("{rule}\n  state: {:?}\n  output: to {to:?}: {offer:?}", member.raft().status()),
                 })
             }
             Observation::Polled { read, index } => return replica.reads.confirm(read, index),

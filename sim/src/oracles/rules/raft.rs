@@ -5,8 +5,9 @@ use quorate_core::raft::offer::Offer;
 use quorate_core::raft::{Config, Input, Output, Raft, Role};
 use quorate_core::{Instant, LogIndex, NodeId};
 
-use super::{Breach, Check, Policies, abridged, require};
+use super::{Breach, Check, Policies, require};
 
+mod description;
 mod durability;
 mod election;
 mod flow;
@@ -106,8 +107,7 @@ impl RaftRules {
         let step =
             Step { now, policies, settings: &settings, context, input, before, config: &config, raft, after, outputs };
         let verdict = policies.judge(self.check(&step).and_then(|()| also(&step)), |rule| {
-            let (input, outputs) = (abridged(input), abridged(&outputs));
-            format!("{rule}: at {now:?}, {input} leads from {before:?} to {after:?} with {outputs}")
+            format!("{rule}{}", description::describe(&step))
         });
         self.sampler.observe(&step);
         if step.reports_change() {

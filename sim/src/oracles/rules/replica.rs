@@ -176,7 +176,7 @@ impl ReplicaRules {
         let policies = &Policies::default();
         let step = Step { now, policies, replica, outputs, deadline: replica.deadline(), is_leader_new };
         policies.judge(self.check(&step), |rule| {
-            format!("{rule}: at {now:?}, in {:?}, with {}", replica.raft().status(), abridged(&outputs))
+            format!("{rule}\n  state: {:?}\n  outputs: {}", replica.raft().status(), abridged(&outputs))
         })
     }
 

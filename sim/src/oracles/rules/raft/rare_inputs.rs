@@ -16,6 +16,10 @@ use super::restored::NAME_SHIFT;
 use super::step::{Context, Step, term_at};
 use crate::oracles::rules::Breach;
 
+/// Follows the line that names a broken rule.
+const ON_A_COPY: &str =
+    "\n  The check gave this input to a copy of the member, so the timeline does not have this step.\n";
+
 type Member = (NodeId, Incarnation);
 
 /// Chooses the steps after which a copy is made.
@@ -89,7 +93,7 @@ impl Trial {
         self.raft.step(self.now, input, &mut outputs);
         self.rules
             .finish(&self.raft, &outputs, |_| Ok(()))
-            .map_err(|breach| Breach { text: format!("{} (on a copy of the member)", breach.text), ..breach })?;
+            .map_err(|breach| Breach { text: breach.text.replacen('\n', ON_A_COPY, 1), ..breach })?;
         let write = self.rules.durability.last_write();
         if is_sync || self.is_disk_stalled || write == earlier { Ok(()) } else { self.step(Input::Persisted { write }) }
     }
