@@ -95,7 +95,7 @@ pub(crate) struct Ballot {
 pub(crate) struct MemberState {
     pub(crate) condition: Condition,
     pub(crate) id: Option<NodeId>,
-    /// The [`Machine::epoch`] of the process, or `None` if no process of Quorate runs.
+    /// A number that distinguishes the process from the previous one, or `None` if no process of Quorate runs.
     pub(crate) process: Option<u64>,
     pub(crate) role: &'static str,
     pub(crate) is_learner: bool,
@@ -130,6 +130,11 @@ impl Member {
         self.state = change.state;
     }
 
+    /// Returns the splice that empties the log, unless it is empty.
+    fn clearing(&self) -> Option<Splice> {
+        (!self.log.is_empty()).then(|| Splice { from: 0, entries: Vec::new() })
+    }
+
     fn edit_log(&mut self, start: u64, splice: Option<&Splice>) {
         if let Some(Splice { from, entries }) = splice {
             self.log.split_off(from);
@@ -147,14 +152,13 @@ impl States {
     /// Records the member's state if it has changed. `guest` is the latest status of a guest on the machine.
     fn sample(&mut self, at: Nanos, member: usize, machine: &Machine, guest: Option<&TimelineEvent>) {
         let mut latest = self.latest.remove(&member).unwrap_or_default();
-        let cleared = || (!latest.log.is_empty()).then(|| Splice { from: 0, entries: Vec::new() });
         let (mut state, splice) = match &machine.process {
             Some(process) => {
-                let state = state_of_process(machine, process);
+                let state = state_of_process(process, machine.id, machine.epoch, condition_on(machine, process));
                 (state, self.splice(at, &latest, &state, process.replica().raft()))
             }
-            None if machine.has_guest => (state_of_guest(machine, guest), cleared()),
-            None if machine.id.is_none() => (MemberState::default(), cleared()),
+            None if machine.has_guest => (state_of_guest(machine, guest), latest.clearing()),
+            None if machine.id.is_none() => (MemberState::default(), latest.clearing()),
             None => (MemberState { condition: Condition::Down, id: machine.id, process: None, ..latest.state }, None),
         };
         latest.edit_log(state.start, splice.as_ref());
@@ -169,11 +173,41 @@ impl States {
             None if state.process.is_none() && machine.has_new_disk => Ballot::default(),
             None => latest.state.synced_ballot,
         };
-        if state != latest.state || splice.is_some() {
-            latest.state = state;
-            self.changes.push(Change { at, member, state, splice });
+        self.keep(latest, Change { at, member, state, splice });
+    }
+
+    /// Records the state of a trial's member if it has changed. The disks of a trial take no time, so everything is synced.
+    /// Call this between two processes of a member, or else they count as one.
+    pub(crate) fn sample_in_trial(&mut self, at: Nanos, member: usize, id: Option<NodeId>, process: Option<&Process>) {
+        let mut latest = self.latest.remove(&member).unwrap_or_default();
+        let (state, splice) = match process {
+            Some(process) => {
+                let number = latest.state.process.unwrap_or(self.changes.len() as u64);
+                let is_stopping = process.gate().phase() > Phase::Serving;
+                let state = state_of_process(process, id, number, condition(process, is_stopping));
+                let state = MemberState { synced: state.written, synced_ballot: state.ballot, ..state };
+                (state, self.splice(at, &latest, &state, process.replica().raft()))
+            }
+            None if id.is_none() => (MemberState::default(), latest.clearing()),
+            None => (MemberState { condition: Condition::Down, id, process: None, ..latest.state }, None),
+        };
+        latest.edit_log(state.start, splice.as_ref());
+        self.keep(latest, Change { at, member, state, splice });
+    }
+
+    /// Records `change`, unless it changes nothing. The log of `latest` already includes it.
+    fn keep(&mut self, mut latest: Member, change: Change) {
+        let member = change.member;
+        if change.state != latest.state || change.splice.is_some() {
+            latest.state = change.state;
+            self.changes.push(change);
         }
         self.latest.insert(member, latest);
+    }
+
+    /// Returns the number of machines that have been sampled.
+    pub(crate) fn machines(&self) -> usize {
+        self.latest.len()
     }
 
     /// Returns the difference between the recorded log and that of `raft`. A new process has its whole log recorded.
@@ -231,14 +265,14 @@ impl States {
     }
 }
 
-fn state_of_process(machine: &Machine, process: &Process) -> MemberState {
+fn state_of_process(process: &Process, id: Option<NodeId>, number: u64, condition: Condition) -> MemberState {
     let raft = process.replica().raft();
     let status = raft.status();
     let published = process.published();
     MemberState {
-        condition: condition(machine, process),
-        id: machine.id,
-        process: Some(machine.epoch),
+        condition,
+        id,
+        process: Some(number),
         role: role_name(status.role),
         is_learner: raft.is_learner(),
         ballot: Ballot { term: status.term, vote: raft.vote() },
@@ -260,17 +294,23 @@ fn state_of_guest(machine: &Machine, status: Option<&TimelineEvent>) -> MemberSt
     MemberState { role, ballot: Ballot { term: Term(term), vote: None }, commit, ..state }
 }
 
-fn condition(machine: &Machine, process: &Process) -> Condition {
-    let phase = process.gate().phase();
+fn condition_on(machine: &Machine, process: &Process) -> Condition {
     if machine.paused {
         Condition::Paused
     } else if machine.damage.diverged_since.is_some() || machine.damage.differs_from_etcd {
         Condition::Diverged
-    } else if process.is_state_lost() || process.status().recovery_state == RecoveryState::Recovering {
+    } else {
+        condition(process, machine.connections.stop.is_some())
+    }
+}
+
+fn condition(process: &Process, is_stopping: bool) -> Condition {
+    let phase = process.gate().phase();
+    if process.is_state_lost() || process.status().recovery_state == RecoveryState::Recovering {
         Condition::Recovering
     } else if process.replica().is_aside() {
         Condition::Aside
-    } else if machine.connections.stop.is_some() {
+    } else if is_stopping {
         Condition::Stopping
     } else if phase == Phase::Serving {
         Condition::Healthy

@@ -20,10 +20,22 @@ pub(crate) struct Timeline {
     pub with_frames: bool,
     /// The members' states and logs, if they are recorded.
     pub(crate) states: Option<Box<States>>,
+    /// With the states, the timelines of the trials that have failed after the main run.
+    pub(crate) trials: Vec<TrialTimeline>,
     /// The last recorded status of each member.
     pub(super) statuses: BTreeMap<usize, TimedEvent>,
     /// The member and the method of each call that has arrived and has no answer yet, by its client and number.
     pub(super) open_calls: BTreeMap<(usize, u64), (usize, Rpc)>,
+}
+
+/// What has happened in a trial that has failed. It has its own members and its own clock.
+#[derive(Clone, Debug)]
+pub(crate) struct TrialTimeline {
+    pub(crate) name: &'static str,
+    /// The description of its violation.
+    pub(crate) description: String,
+    pub(crate) failed_at: Nanos,
+    pub(crate) timeline: Timeline,
 }
 
 /// An event and its time.

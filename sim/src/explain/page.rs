@@ -49,13 +49,15 @@ const BARS: Quota = Quota { near: 5_000, notable: 100, spread: 5_000 };
 #[must_use]
 pub(crate) fn page(scheduler: Scheduler, setup: &Setup, report: &Report, view: &View<'_>, at: Option<Nanos>) -> String {
     let mut data = excerpt_of(view, at);
-    data["title"] = title(scheduler, setup).into();
+    data["title"] = match view.trial {
+        Some(name) => format!("Seed {}: the trial {name}, on a cluster of its own", setup.seed).into(),
+        None => title(scheduler, setup).into(),
+    };
     data["settings"] = setup.to_text(Some(scheduler)).into();
-    data["totals"] =
-        json!({"faults": report.totals.faults, "starts": report.totals.starts, "requests": view.requests.len()});
-    data["violation"] = json!(report.violation.as_ref().map(|(it, at)| {
+    data["requestCount"] = view.requests.len().into();
+    data["violation"] = json!(report.violation.as_ref().zip(view.violated_at).map(|((it, _), at)| {
         json!({
-            "t": micros(*at), "oracle": it.oracle, "text": it.description(), "promise": promise(it),
+            "t": micros(at), "oracle": it.oracle, "text": it.description(), "promise": promise(it),
             "class": it.class().to_string(), "meaning": it.class().meaning(),
         })
     }));

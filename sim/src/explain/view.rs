@@ -39,6 +39,10 @@ pub(crate) struct View<'a> {
     focus: Focus,
     /// Ascending by time.
     crashes: Vec<Crash>,
+    /// The name of the failed trial that the view shows instead of the main run.
+    pub(crate) trial: Option<&'static str>,
+    /// The time of the violation, which a trial measures on its own clock.
+    pub(crate) violated_at: Option<Nanos>,
     pub(crate) end: Nanos,
     /// For each machine, its spans without gaps from time 0 to `end`.
     pub(crate) spans: Vec<Vec<Span>>,
@@ -51,16 +55,30 @@ pub(crate) struct View<'a> {
 impl<'a> View<'a> {
     /// Returns `None` if the timeline has no states. `log` is the log of an application.
     pub(crate) fn new(setup: &Setup, report: &Report, timeline: &'a Timeline, log: &[LogLine]) -> Option<Self> {
+        let mut violation = report.violation.as_ref().map(|(violation, at)| (violation, *at));
+        let description = violation.map(|(violation, _)| violation.description());
+        let trial = timeline.trials.iter().find(|trial| Some(trial.description.as_str()) == description);
+        let (timeline, duration) = match trial {
+            Some(trial) => {
+                violation = violation.map(|(violation, _)| (violation, trial.failed_at));
+                (&trial.timeline, trial.failed_at)
+            }
+            None => (timeline, report.totals.simulated_nanos),
+        };
         let states = timeline.states.as_deref()?;
-        let violation = report.violation.as_ref();
+        let violated_at = violation.map(|(_, at)| at);
         let times = timeline.events.iter().map(|it| it.at).chain(log.iter().map(|line| line.at));
-        let end = times.chain(violation.map(|(_, at)| *at)).fold(report.totals.simulated_nanos.max(MICRO), Nanos::max);
+        let end = times.chain(violated_at).fold(duration.max(MICRO), Nanos::max);
+        let mut focus = violation.map(|(it, at)| Focus::new(it, at, timeline, states)).unwrap_or_default();
+        focus.is_trial = trial.is_some();
         let mut view = Self {
             states,
-            focus: violation.map(|(it, at)| Focus::new(it, *at, timeline, states)).unwrap_or_default(),
+            focus,
+            trial: trial.map(|trial| trial.name),
+            violated_at,
             crashes: crashes::find(states),
             end,
-            spans: health::spans(states, setup.machines(), end),
+            spans: health::spans(states, setup.machines().max(states.machines()), end),
             faults: Vec::new(),
             requests: Vec::new(),
             events: Vec::new(),

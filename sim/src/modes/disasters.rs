@@ -8,13 +8,14 @@ use quorate_core::rng::Rng;
 
 use self::Disaster::{OnCluster, OnFinalState};
 use self::cluster::TrialCluster;
+use self::recording::TrialRecorder;
 use crate::components::store::keys::restore_and_use;
 use crate::components::{Outcome, Test, below};
 use crate::devices::name::Roster;
 use crate::devices::trace::Kind;
 use crate::env::Env;
 use crate::env::member::Process;
-use crate::env::timeline::TimelineEvent;
+use crate::env::timeline::{Timeline, TimelineEvent};
 use crate::oracles::{Class, Oracle, Oracles, Verdict};
 use crate::plan::swarm::{Setup, Stream, named_stream};
 
@@ -27,6 +28,7 @@ mod delays;
 mod disaster;
 mod readiness;
 pub(super) mod rebuild;
+mod recording;
 mod refusals;
 mod stop;
 mod tenants;
@@ -79,7 +81,7 @@ pub(super) fn follow_run(env: &mut Env, oracles: &Oracles) -> Verdict {
         let (OnCluster { one_in, .. } | OnFinalState { one_in, .. }) = trial.body;
         if choices.chance(1, one_in) {
             let rng = &mut named_stream(env.setup.seed, trial.name);
-            let (verdict, steps) = run(trial, &env.setup, process, rng);
+            let (verdict, steps) = run(trial, &env.setup, process, rng, env.recorder.timeline.as_mut());
             if verdict.is_err() {
                 env.recorder.note(env.events.now(), || TimelineEvent::TrialFailed { name: trial.name, steps });
             }
@@ -100,14 +102,23 @@ pub(super) fn run_alone(trial: &Test<Disaster>, seed: u64) -> Verdict {
         let started = cluster.bootstrap(1).and_then(|()| cluster.write(3));
         started.map_err(|error| Oracle::Recovery.violation(format!("a sole member does not start: {error}")))?;
     }
-    run(trial, &setup, cluster.processes().next(), &mut named_stream(seed, trial.name)).0
+    run(trial, &setup, cluster.processes().next(), &mut named_stream(seed, trial.name), None).0
 }
 
-/// Returns the trial's verdict, and the steps that have led to it. A violation includes these steps.
-fn run(trial: &Test<Disaster>, setup: &Setup, final_state: Option<&Process>, rng: &mut Rng) -> (Verdict, Vec<String>) {
+/// Returns the trial's verdict, and the steps that have led to it. A violation includes these steps. If the timeline of
+/// the `main_run` has states, it gets the timeline of a cluster that fails.
+fn run(
+    trial: &Test<Disaster>,
+    setup: &Setup,
+    final_state: Option<&Process>,
+    rng: &mut Rng,
+    main_run: Option<&mut Timeline>,
+) -> (Verdict, Vec<String>) {
     match trial.body {
         OnCluster { run, .. } => {
             let mut cluster = TrialCluster::new(setup, rng);
+            let main_run = main_run.filter(|timeline| timeline.states.is_some());
+            cluster.recording = main_run.is_some().then(TrialRecorder::new);
             let outcome = run(&mut cluster, rng);
             let mut roster = Roster::default();
             cluster.nodes.iter().enumerate().for_each(|(machine, node)| roster.add(node.id, machine));
@@ -115,6 +126,15 @@ fn run(trial: &Test<Disaster>, setup: &Setup, final_state: Option<&Process>, rng
                 let text = format!("{error} (after: {})", cluster.steps.join("; "));
                 trial.failure(&*Class::of(&*error).error(roster.rename(&text)))
             });
+            if let (Err(violation), Some(recording), Some(main_run)) = (&verdict, cluster.recording.take(), main_run) {
+                let about = (trial.name, violation.description().to_owned());
+                main_run.trials.extend(recording.finish(
+                    cluster.now,
+                    (&cluster.nodes[..], &cluster.steps[..]),
+                    &roster,
+                    about,
+                ));
+            }
             (verdict, cluster.steps)
         }
         OnFinalState { run, .. } => {

@@ -98,13 +98,11 @@ function pan(time) {
 }
 
 function showVerdict() {
-  const { violation, totals } = data;
+  const { violation, requestCount } = data;
   const tone = violation ? 'bad' : 'good';
-  const count = (/** @type {number} */ number, /** @type {string} */ noun) =>
-    `${number.toLocaleString('en')} ${noun}${number === 1 ? '' : 's'}`;
-  const counts = [count(totals.faults, 'fault'), count(totals.requests, 'request'), count(totals.starts, 'start')];
+  const requests = `${requestCount.toLocaleString('en')} request${requestCount === 1 ? '' : 's'}`;
   element('title').textContent = data.title;
-  element('totals').textContent = [`${duration(data.end)} simulated`, ...counts].join(' · ');
+  element('totals').textContent = `${duration(data.end)} simulated · ${requests}`;
   element('settings').textContent = data.settings;
   Object.assign(element('badge'), { textContent: violation ? 'Failed' : 'Passed', className: `badge ${tone}` });
   element('story').hidden = !violation;
@@ -125,7 +123,7 @@ function showVerdict() {
   add(verdict, 'pre', violation.text).tabIndex = 0;
   const earlier = data.faults.filter((fault) => fault.t <= violation.t);
   if (earlier.at(-1)?.isTrial) {
-    add(verdict, 'p', 'The timeline shows the main run, which ended before this trial.');
+    add(verdict, 'p', 'This trial works on the final state of the main run, which the timeline shows.');
     return;
   }
   add(verdict, 'p', earlier.length > 0 ? 'The latest faults before that:' : 'No fault came before that.');
@@ -136,6 +134,7 @@ function showVerdict() {
 }
 
 function showKeyEvents() {
+  element('no-evidence').hidden = data.keyEvents.some((event) => event.t !== data.violation?.t);
   for (const { t, kind, who, text } of data.keyEvents) {
     const button = add(add(element('key-events'), 'li'), 'button');
     const tone = kind === 'violation' ? 'bad' : '';

@@ -31,7 +31,7 @@ function element(id) {
 
 /**
  * A moment lists the positions of its cards and rows, and its active faults.
- * @type {{ title: string, settings: string, totals: { faults: number, starts: number, requests: number },
+ * @type {{ title: string, settings: string, requestCount: number,
  *   violation: Violation | null, lanes: string[], end: number, opening: number, spans: Span[][], faults: Fault[],
  *   requests: ClientRequest[], keyEvents: RunEvent[], events: Step[], moments: [number[], number[], string[]][],
  *   cards: Card[], rows: Row[], cells: Cell[] }}

@@ -139,7 +139,7 @@ impl View<'_> {
         setup: &Setup,
         timeline: &Timeline,
         log: &[LogLine],
-        violation: Option<&(Violation, Nanos)>,
+        violation: Option<(&Violation, Nanos)>,
     ) {
         let mut pending = BTreeMap::new();
         for event in &timeline.events {
@@ -149,7 +149,7 @@ impl View<'_> {
         self.events.extend(log.iter().map(|line| Event::new(line.at, Kind::Log, line.source.clone(), &line.text)));
         let changes = changes::events(self);
         self.events.extend(changes);
-        self.add_conditions(self.focus.waited_since.or(violation.map(|(_, at)| *at)));
+        self.add_conditions(self.focus.waited_since.or(self.violated_at));
         if let Some(since) = self.focus.waited_since {
             let event =
                 Event::new(since, Kind::Fault, "simulator".into(), "The time that the failed check measures begins");
@@ -162,7 +162,7 @@ impl View<'_> {
             event.mark = event.mark.only_if(self.focus.precedes_violation(event.at));
         }
         if let Some((violation, at)) = violation {
-            let event = Event::new(*at, Kind::Violation, "violation".into(), violation.description());
+            let event = Event::new(at, Kind::Violation, "violation".into(), violation.description());
             self.events.push(Event { mark: Mark::Key, order: Order::Verdict, ..event });
         }
         self.events.sort_by_key(|event| (event.at, event.order));
@@ -261,7 +261,8 @@ impl View<'_> {
             for same in spans.chunk_by(|one, other| one.has_condition_of(other)) {
                 let (first, until) = (&same[0], same[same.len() - 1].until);
                 let lasts = since.is_some_and(|since| until >= since) && first.condition != Condition::Healthy;
-                let is_key = lasts && self.focus.is_about_progress && first.condition != Condition::Absent;
+                let matters = self.focus.is_about_progress || self.focus.is_trial;
+                let is_key = lasts && matters && first.condition != Condition::Absent;
                 if first.condition <= Condition::Down && !is_key {
                     continue;
                 }

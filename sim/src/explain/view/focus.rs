@@ -30,12 +30,14 @@ pub(super) struct Focus {
     pub(super) waited_since: Option<Nanos>,
     /// The violation is a lack of progress, so the members that are unwell during the wait matter.
     pub(super) is_about_progress: bool,
+    /// A trial gives no evidence, so every loss matters, and every member that is unwell at the end.
+    pub(super) is_trial: bool,
 }
 
 impl Focus {
     pub(super) fn new(violation: &Violation, at: Nanos, timeline: &Timeline, states: &States) -> Self {
         let mut focus = Self { at: Some(at), ..Self::default() };
-        // A trial has members of its own, which the timeline does not show.
+        // A trial without a timeline of its own has failed.
         if timeline.events.iter().any(|it| it.at <= at && matches!(it.event, TimelineEvent::TrialFailed { .. })) {
             return focus;
         }

@@ -23,7 +23,8 @@ impl View<'_> {
         let note = if at > self.end { ", when the run ends" } else { "" };
         let at = at.min(self.end);
         let moment = Replay::new(self).moment(at);
-        let mut lines = vec![format!("At {} s{note}:", seconds(at))];
+        let place = self.trial.map_or(String::new(), |name| format!(" of the trial {name}"));
+        let mut lines = vec![format!("At {} s{place}{note}:", seconds(at))];
         lines.extend(table(&moment));
         lines.push(LEGEND.into());
         for Card { name, reason, loss, .. } in &moment.cards {

@@ -16,6 +16,7 @@ use quorate_member::status::Status;
 use quorate_member::url::Url;
 use quorate_member::wal;
 
+use super::recording::TrialRecorder;
 use super::{Outcome, below};
 use crate::devices::backend::SimBackends;
 use crate::devices::disk::SimDisk;
@@ -91,6 +92,8 @@ pub(in crate::modes) struct TrialCluster {
     pub(super) level: FeatureLevel,
     /// The settings with which members start.
     pub(super) policies: Policies,
+    /// Only the replay for a report has one.
+    pub(super) recording: Option<TrialRecorder>,
     rng: Rng,
     /// The number of calls so far.
     calls: u64,
@@ -122,9 +125,16 @@ impl TrialCluster {
             bump: BumpOptions::default(),
             level: FEATURE_LEVEL,
             policies: Policies { quota_bytes: None, auto_compaction: None, ..setup.policies },
+            recording: None,
             rng: Rng::new(rng.next_u64()),
             calls: 0,
             answers: Answers::new(),
+        }
+    }
+
+    fn record(&mut self) {
+        if let Some(recording) = &mut self.recording {
+            recording.sample(self.now, &self.nodes, &self.steps);
         }
     }
 
@@ -200,6 +210,7 @@ impl TrialCluster {
 
     /// Starts a member with the `answer` of the others, or else with its flags.
     pub(super) fn start(&mut self, member: usize, answer: Option<BootOptions>) -> Result<(), BootError> {
+        self.record();
         let joins = member >= self.initial_members;
         let voters = (0..self.initial_members).filter(|_| !joins).map(initial_member_id).collect();
         let (joins, voters, active_configs) =
@@ -237,6 +248,7 @@ impl TrialCluster {
             process.accept_stream(other);
         }
         self.nodes[member].process = Some(process);
+        self.record();
         Ok(())
     }
 
@@ -247,6 +259,7 @@ impl TrialCluster {
             process.close(&node.disks.state)?;
         }
         node.disks.state.crash();
+        self.record();
         Ok(())
     }
 
@@ -273,8 +286,28 @@ impl TrialCluster {
     /// Waits until all running members serve.
     pub(super) fn await_serving(&mut self) -> Outcome {
         let all_serve = self.run_until(TIMEOUT, |cluster| cluster.processes().all(|it| it.gate().is_healthy()))?;
-        require!(all_serve, "not all members serve: {:?}", self.processes().map(Process::status).collect::<Vec<_>>());
+        require!(all_serve, "not all members serve:{}", self.describe_members());
         Ok(())
+    }
+
+    /// Returns an indented line for each running member. Each line begins with a line break.
+    fn describe_members(&self) -> String {
+        let mut text = String::new();
+        for (member, node) in self.nodes.iter().enumerate() {
+            let Some(process) = &node.process else { continue };
+            let status = process.replica().raft().status();
+            text += &format!(
+                "\n  {}: {:?}, {:?}, {:?} in term {}, last index {}, commit index {}",
+                Name(member),
+                process.gate().phase(),
+                status.recovery_state,
+                status.role,
+                status.term,
+                status.last,
+                status.commit
+            );
+        }
+        text
     }
 
     fn run_turns(&mut self, member: usize) -> Outcome {
@@ -303,9 +336,14 @@ impl TrialCluster {
                 break;
             }
         }
-        process.broken_rule.check(member).map_err(|violation| violation.class.error(violation.text))?;
-        require!(actions.diverged.is_none(), "the state of {member} has diverged", member = Name(member));
+        let verdict = process.broken_rule.check(member);
         node.is_excluded |= actions.is_excluded;
+        self.record();
+        if let Some(recording) = &mut self.recording {
+            recording.note_frames(member, &self.nodes, &actions.frames);
+        }
+        verdict.map_err(|violation| violation.class.error(violation.text))?;
+        require!(actions.diverged.is_none(), "the state of {member} has diverged", member = Name(member));
         for frame in actions.frames {
             let Some(node) = self.nodes.iter_mut().find(|node| node.id == frame.to) else { continue };
             if let Some(held) = &mut node.held {
@@ -321,8 +359,13 @@ impl TrialCluster {
     pub(super) fn begin_call(&mut self, member: usize, rpc: Rpc, request: &impl Method) -> u64 {
         self.calls += 1;
         let (now, id, mut actions) = (Instant(self.now), CallId { client: 0, call: self.calls }, Actions::default());
+        let bytes = Bytes::from(request.encode_to_vec());
+        self.record();
+        if let Some(recording) = &mut self.recording {
+            recording.note_call(member, id, rpc, &bytes);
+        }
         let process = self.nodes[member].process.as_mut().expect("the trial has started this member");
-        process.begin_call(now, id, rpc, None, request.encode_to_vec().into(), &mut actions);
+        process.begin_call(now, id, rpc, None, bytes, &mut actions);
         finish_calls(process, now, &mut actions, &mut self.answers);
         id.call
     }
@@ -333,6 +376,10 @@ impl TrialCluster {
         call: u64,
     ) -> Outcome<Option<Result<R, Status>>> {
         self.run_until(TIMEOUT, |cluster| cluster.answers.contains_key(&call))?;
+        self.record();
+        if let Some(recording) = &mut self.recording {
+            recording.note_answer(CallId { client: 0, call }, self.answers.get(&call));
+        }
         Ok(self.answers.remove(&call).map(|answer| answer.map(crate::plan::wire::message)))
     }
 

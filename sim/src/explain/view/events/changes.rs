@@ -69,6 +69,7 @@ impl Narrator<'_> {
     fn tell_crash(&mut self, change: &Change, before: &Member, crash: &Crash) {
         let lost = crash.lost_entries.as_ref().map(|lost| self.marked(before, *lost.start(), *lost.end()));
         let is_key = lost.is_some_and(|marked| !marked.is_empty())
+            || (self.view.focus.is_trial && crash.has_losses())
             || crash.lost_ballot.is_some_and(|ballot| self.view.focus.terms.contains(&ballot.term));
         let text = format!("goes down, which {}", crash.describe(self.view.states));
         self.tell(change, Kind::Member, Mark::Key.only_if(is_key), &text);
