@@ -25,7 +25,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::calls::watch_key;
-use crate::process::{Node, TIMEOUT, started, try_http_get, wait_for};
+use crate::hung_disk::HungDisk;
+use crate::process::{Node, TIMEOUT, cluster, start_all, started, try_http_get, wait_for};
 
 fn put(key: &str, value: impl Into<Vec<u8>>) -> pb::PutRequest {
     let value: Vec<u8> = value.into();
@@ -116,7 +117,13 @@ fn spoil(node: &Node) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     let folder = tempfile::tempdir().unwrap();
-    let mut nodes = started(&folder, 3, &["--snapshot-count=1"]);
+    let mut nodes = cluster(folder.path(), 3);
+    let majority_disk = HungDisk::new(folder.path(), "majority");
+    nodes[..2].iter_mut().for_each(|node| majority_disk.attach(node));
+    // Without syncs there is no election, so a busy machine must not cost the leader its office.
+    nodes.iter_mut().for_each(|node| node.flag("--election-timeout", "2000"));
+    nodes.iter_mut().for_each(|node| node.add_flags(&["--snapshot-count=1"]));
+    start_all(&mut nodes);
     for n in 0..5 {
         nodes[0].kv().await.put(put("k", format!("v{n}"))).await.unwrap();
     }
@@ -142,17 +149,17 @@ async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     let streams = Streams::open(&nodes[2]).await;
     let range = nodes[2].kv().await;
     let mut maintenance = MaintenanceClient::new(nodes[2].channel().await);
-    // An election would take longer than the others' streams to a silent member live.
+    // A paused leader would lose the transaction.
     let own = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
     if own.leader == own.header.unwrap().member_id {
         let target_id = nodes[0].status().await.header.unwrap().member_id;
         maintenance.move_leader(pb::MoveLeaderRequest { target_id }).await.unwrap();
     }
-    // It hears of the others' hashes when they can do nothing about it, and so stays alone with what it knows.
+    // It diverges when the others can still compare hashes, but cannot store the alarm that would exclude it.
     nodes[2].pause();
     assert!(nodes[0].kv().await.txn(txn).await.unwrap().into_inner().succeeded);
-    tokio::time::sleep(Duration::from_millis(1500)).await;
-    nodes[..2].iter().for_each(Node::pause);
+    nodes[1].catch_up().await;
+    majority_disk.hang();
     nodes[2].resume();
     wait_for("it does not find out", &nodes[2], async || nodes[2].log().contains("no longer serves clients")).await;
     streams.all_end().await;
@@ -170,7 +177,7 @@ async fn a_member_whose_state_diverges_is_excluded_and_rebuilt() {
     let page = |path| try_http_get(nodes[2].client_port, path).unwrap_or_default();
     assert!(page("/livez").ends_with("ok\n") && page("/readyz/serializable_read").contains("failed"));
     assert_eq!(page("/version"), "");
-    nodes[..2].iter().for_each(Node::resume);
+    majority_disk.recover();
     is_replaced(&mut nodes, 2).await;
     assert!(nodes[2].log().contains("this member's state has diverged, so it no longer serves clients"));
 }

@@ -63,6 +63,8 @@ mod calls;
 mod etcd;
 #[path = "support/http2.rs"]
 mod http2;
+#[path = "support/hung_disk.rs"]
+mod hung_disk;
 #[path = "support/listening.rs"]
 mod listening;
 #[path = "support/process.rs"]

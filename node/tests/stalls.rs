@@ -1,14 +1,13 @@
 //! Tests that members keep their leader, and answer health checks and keep-alives, while a sync or an apply is stalled.
 //! Only a leader that stays behind the others is replaced, and only a member that does so sends its clients away.
 
-use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::lease_client::LeaseClient;
 
 use crate::calls::{op, put};
+use crate::hung_disk::HungDisk;
 use crate::process::{Node, cluster, http_get, start_all, try_http_get, wait_for};
 
 const LEASE: i64 = 7;
@@ -17,22 +16,6 @@ const TTL: i64 = 600;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// A follower that gets no heartbeat campaigns well within this time.
 const ELECTION_TIMEOUT_MAX: Duration = ELECTION_TIMEOUT.saturating_mul(2);
-
-/// A library that blocks `fdatasync` while the file `STALL` exists, for at most a minute. It creates the file `STALLED`
-/// when it does.
-const STALLING_SYNC: &str = r"
-#define _GNU_SOURCE
-#include <fcntl.h>
-#include <sys/syscall.h>
-#include <unistd.h>
-int fdatasync(int file) {
-    for (int waits = 0; waits < 6000 && access(STALL, F_OK) == 0; waits++) {
-        if (waits == 0) close(creat(STALLED, 0600));
-        usleep(10000);
-    }
-    return syscall(SYS_fdatasync, file);
-}
-";
 
 /// Starts the members, and grants [`LEASE`]. Returns the leader's position and the term.
 async fn start(nodes: &mut [Node]) -> (usize, u64) {
@@ -64,45 +47,24 @@ async fn probe(nodes: &[Node], term: u64) {
     }
 }
 
-fn compile_stalling_sync(library: &Path, stall: &Path, stalled: &Path) {
-    let source = library.with_extension("c");
-    std::fs::write(&source, STALLING_SYNC).unwrap();
-    let files = [format!("-DSTALL={stall:?}"), format!("-DSTALLED={stalled:?}")];
-    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([library, &source]).args(files).status();
-    assert!(compiled.expect("the build needs a C compiler too").success());
-}
-
 async fn wait_until_healthy(node: &Node) {
     let is_healthy =
         async || try_http_get(node.client_port, "/health").is_ok_and(|page| page.starts_with("HTTP/1.1 200"));
     wait_for("the member does not recover", node, is_healthy).await;
 }
 
-/// Returns three members. The syncs of each hang while `folder` has a file such as `0-stall`.
-fn cluster_with_own_stalls(folder: &Path) -> Vec<Node> {
-    let mut nodes = cluster(folder, 3);
-    for (at, node) in nodes.iter_mut().enumerate() {
-        let [library, stall, stalled] =
-            ["stall.so", "stall", "stalled"].map(|name| folder.join(format!("{at}-{name}")));
-        compile_stalling_sync(&library, &stall, &stalled);
-        node.preload(&library);
-    }
-    nodes
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_sync_delays_only_writes() {
     let folder = tempfile::tempdir().unwrap();
-    let [library, stall, stalled] = ["stall.so", "stall", "stalled"].map(|name| folder.path().join(name));
-    compile_stalling_sync(&library, &stall, &stalled);
+    let disk = HungDisk::new(folder.path(), "shared");
     let mut nodes = cluster(folder.path(), 3);
-    nodes.iter_mut().for_each(|node| node.preload(&library));
+    nodes.iter_mut().for_each(|node| disk.attach(node));
     let (leader, term) = start(&mut nodes).await;
 
-    std::fs::write(&stall, "").unwrap();
+    disk.hang();
     let mut kv = nodes[leader].kv().await;
     let write = tokio::spawn(async move { kv.put(put("stalled", "v")).await });
-    wait_for("no sync is stalled", &nodes[leader], async || stalled.exists()).await;
+    wait_for("no sync is stalled", &nodes[leader], async || disk.has_blocked_a_sync()).await;
     let began = Instant::now();
     while began.elapsed() < ELECTION_TIMEOUT_MAX {
         probe(&nodes, term).await;
@@ -112,7 +74,7 @@ async fn a_stalled_sync_delays_only_writes() {
     // On a busy machine the put may have timed out by now.
     assert!(!write.is_finished() || write.await.unwrap().is_err(), "the stall ended before the probes were answered");
 
-    std::fs::remove_file(&stall).unwrap();
+    disk.recover();
     nodes[leader].kv().await.put(put("resumed", "v")).await.unwrap();
     probe(&nodes, term).await;
 }
@@ -121,13 +83,13 @@ async fn a_stalled_sync_delays_only_writes() {
 #[ignore = "slow: waits for timeouts"]
 async fn a_leader_with_a_hung_disk_hands_over_so_that_leases_work() {
     let folder = tempfile::tempdir().unwrap();
-    let file = |name: &str, at: usize| folder.path().join(format!("{at}-{name}"));
-    let mut nodes = cluster_with_own_stalls(folder.path());
+    let mut nodes = cluster(folder.path(), 3);
+    let disks = HungDisk::for_each(folder.path(), &mut nodes);
     let (leader, _) = start(&mut nodes).await;
     let (hung, healthy) = (&nodes[leader], &nodes[(leader + 1) % nodes.len()]);
     let hung_id = hung.status().await.leader;
 
-    std::fs::write(file("stall", leader), "").unwrap();
+    disks[leader].hang();
     let mut leases = LeaseClient::new(healthy.channel().await);
     let long = leases.lease_grant(pb::LeaseGrantRequest { ttl: TTL, id: 0 }).await.unwrap().into_inner().id;
     let short = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 0 }).await.unwrap().into_inner().id;
@@ -143,7 +105,7 @@ async fn a_leader_with_a_hung_disk_hands_over_so_that_leases_work() {
     };
     wait_for("the lease does not expire", healthy, has_expired).await;
 
-    std::fs::remove_file(file("stall", leader)).unwrap();
+    disks[leader].recover();
     wait_until_healthy(hung).await;
     hung.catch_up().await;
 }
@@ -222,29 +184,29 @@ async fn the_renewals_of_a_stream_wait_together_and_are_answered_in_order() {
 #[ignore = "slow: waits for timeouts"]
 async fn a_member_with_a_hung_disk_is_away_only_while_the_others_have_a_healthy_quorum() {
     let folder = tempfile::tempdir().unwrap();
-    let file = |name: &str, at: usize| folder.path().join(format!("{at}-{name}"));
-    let mut nodes = cluster_with_own_stalls(folder.path());
+    let mut nodes = cluster(folder.path(), 3);
+    let disks = HungDisk::for_each(folder.path(), &mut nodes);
     let (leader, _) = start(&mut nodes).await;
     let [first, second] = [1, 2].map(|place| (leader + place) % nodes.len());
     let (hung, mut kv) = (&nodes[first], nodes[leader].kv().await);
     let shows = |path, text| try_http_get(hung.client_port, path).is_ok_and(|page| page.contains(text));
     let is_away = async || shows("/health", "out of service: stalled: writes to its log");
 
-    std::fs::write(file("stall", first), "").unwrap();
+    disks[first].hang();
     kv.put(put("first", "v")).await.unwrap();
     wait_for("the member does not leave", hung, is_away).await;
     assert!(shows("/metrics", "quorate_member_stalled 1") && !shows("/version", "etcdserver"));
     hung.wait_log("clients must use the other members");
 
-    std::fs::write(file("stall", second), "").unwrap();
+    disks[second].hang();
     kv.put(put("second", "v")).await.unwrap_err();
     wait_for("the member does not come back", hung, async || shows("/version", "etcdserver")).await;
     assert!(hung.status().await.errors.iter().any(|error| error.starts_with("stalled")));
 
-    std::fs::remove_file(file("stall", second)).unwrap();
+    disks[second].recover();
     wait_for("the member does not leave again", hung, is_away).await;
 
-    std::fs::remove_file(file("stall", first)).unwrap();
+    disks[first].recover();
     wait_until_healthy(hung).await;
     hung.write("recovered").await.unwrap();
     assert!(shows("/metrics", "quorate_member_stalled 0"));
