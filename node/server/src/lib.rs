@@ -35,6 +35,7 @@ mod flag_list;
 pub mod grpc;
 pub mod http;
 pub mod http2;
+mod inline;
 pub mod json_gateway;
 mod lasting;
 pub mod launch;

@@ -46,6 +46,7 @@ use quorate_member::memory::{Hold, Holdings};
 use quorate_system::fd_limits::ConnectionLimit;
 use quorate_system::memory::Memory;
 use quorate_tls::{Acceptor, Rejected, Stream};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tracing::warn;
@@ -65,8 +66,8 @@ use self::streams::Streams;
 pub(crate) use self::streams::{after_neighbours, has_neighbours, spawn_neighbour};
 pub(crate) use self::upgrade::Successor;
 use crate::http2::frame;
-use crate::task;
 use crate::telemetry::metrics::refusals::{Limit, count_refusal};
+use crate::{inline, task};
 
 /// The largest HTTP/2 frame that a peer may send. The default is 16 KiB, and the sender makes a system call per frame.
 const PEER_FRAME_BYTES_MAX: u32 = 256 << 10;
@@ -313,13 +314,13 @@ async fn accept(mut listener: Listener, connections: Connections) {
                 Some(_) = tasks.join_next() => continue,
                 () = &mut closed => break,
             };
-            tasks.spawn(serve(stream, address, slot));
+            tasks.spawn(inline::task(&Handle::current(), serve(stream, address, slot)));
         }
         // Closing the listener resets the connections in its backlog, whose clients may have sent a request already.
         while let Ok(slot) = Arc::clone(&slots.free).try_acquire_owned()
             && let Some((stream, address)) = listener.accept().now_or_never()
         {
-            tasks.spawn(serve(stream, address, slot));
+            tasks.spawn(inline::task(&Handle::current(), serve(stream, address, slot)));
         }
         listener = tokio::select! {
             biased;

@@ -49,12 +49,17 @@ pub(crate) use failure::Failure;
 pub use quorate_member::peer::{HelloError, Identity};
 pub(crate) use trust::Trust;
 
+use crate::inline;
+
 /// The maximum number of bytes queued for one stream. Further frames are dropped, but an empty queue accepts any batch.
 fn queue_bytes_max() -> usize {
     /// Holds the entries, proposals and snapshot chunks that can be in flight to a healthy peer.
     const BYTES_MIN: usize = 16 << 20;
     quorate_system::memory::Memory::of_process().scale(64_usize << 20).max(BYTES_MIN)
 }
+
+/// A larger batch is sent by a network thread, in parallel with the log's write and with the batches for other peers.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// The size limit of a stream message. One frame may contain a request of the maximum size, and be packed with others.
 const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_BYTES_MAX + (256 << 20);
@@ -165,6 +170,9 @@ impl Lane {
         let waiting = queue.waiting_bytes.load(Ordering::Relaxed);
         if waiting > KEEP_ALIVE_BYTES && waiting + bytes > queue_bytes_max() {
             return false;
+        }
+        if bytes > INLINE_BYTES_MAX {
+            inline::leave_to_runtime();
         }
         queue.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         queue.batches.send(batch).is_ok()

@@ -17,7 +17,8 @@
 //!
 //! The driver has no thread of its own. The thread that submits an item runs the driver's turn (`Combiner`). The driver
 //! never waits for I/O, so it does not block its callers on I/O either. Only the dedicated threads write the log and
-//! apply entries, because a tokio worker that waits can keep all sockets from being polled.
+//! apply entries, because a tokio worker that waits can keep all sockets from being polled. Between their turns,
+//! they and the timer thread send the resulting messages themselves (`inline.rs`).
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -47,6 +48,7 @@ use quorate_member::wal::Wal;
 use quorate_storage::fjall::{FjallBackends, FjallSnapshot};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::inline;
 use crate::listener::{after_neighbours, has_neighbours};
 use crate::timeouts::DiskTimeout;
 
@@ -264,7 +266,7 @@ impl Member {
             }),
             spawn("quorate-apply", {
                 let shared = Arc::clone(&shared);
-                move || shared.applier.run(|items| shared.driver.send(items.drain(..)))
+                move || run_applier(&shared)
             }),
             spawn("quorate-watch", {
                 let shared = Arc::clone(&shared);
@@ -688,6 +690,16 @@ fn since(epoch: std::time::Instant, now: std::time::Instant) -> Instant {
 
 fn deadline(epoch: std::time::Instant, at: Instant) -> Option<std::time::Instant> {
     (at != Instant::FAR).then(|| epoch + Duration::from_nanos(at.0))
+}
+
+fn run_applier(shared: &Shared) {
+    shared.applier.run(|items| {
+        shared.driver.send(items.drain(..));
+        // Sending a batch's replies and events can take as long as applying the next one.
+        if shared.applier.has_items() {
+            inline::leave_to_runtime();
+        }
+    });
 }
 
 fn run_history(shared: &Shared, history: &Queue<HistoryRead<FjallSnapshot>>) {

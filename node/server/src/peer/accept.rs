@@ -23,9 +23,9 @@ use tracing::warn;
 use super::outgoing::Outgoing;
 use super::{Directory, HelloError, Lane, MESSAGE_BYTES_MAX, Refusal, announced_timeout, etcd, is_duplex, mark_duplex};
 use crate::grpc::Server;
-use crate::http;
 use crate::listener::fallback::{self, get};
 use crate::listener::{ConnectionInfo, Pulse};
+use crate::{http, inline};
 
 /// Returns the routes of the peer port: peer streams, `/version` and `/members`.
 pub fn router(server: &Arc<Server>, directory: &Arc<Directory>) -> Router {
@@ -154,7 +154,7 @@ impl Streams {
         if open.is_some() && handshake.is_duplex {
             mark_duplex(response.metadata_mut());
         }
-        tokio::spawn(async move {
+        inline::spawn(async move {
             // Any error ends the stream; the peer dials again.
             while let Ok(Some(pb::Message { message: Some(message) })) = incoming.message().await {
                 let pb::message::Message::Frames(pb::Frames { frames }) = message else { break };

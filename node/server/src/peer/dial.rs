@@ -32,6 +32,7 @@ use super::{
     CLUSTER_MISMATCH, Directory, Lane, MESSAGE_BYTES_MAX, OBJECTION_PAUSE_MAX, announced_timeout, in_time, is_duplex,
     mark_duplex,
 };
+use crate::inline;
 use crate::lasting::Lasting;
 use crate::listener::Pulse;
 
@@ -241,6 +242,7 @@ async fn open_watched_channel(
         ))
     });
     Endpoint::from_shared(url)?
+        .executor(inline::Executor)
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)

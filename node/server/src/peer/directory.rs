@@ -31,6 +31,7 @@ use super::dial::Dial;
 use super::failure::Failure;
 use super::round_trips::RoundTrips;
 use super::{ELECTION_TIMEOUT, Identity, REMOVED, Refusal, SPARE, Trust};
+use crate::inline;
 use crate::lasting::Lasting;
 use crate::listener::Pulse;
 use crate::telemetry::metrics::{Metrics, observe};
@@ -226,7 +227,7 @@ impl Directory {
         let dial = |kind| {
             let dial_now = Arc::clone(&peer.dial_now[kind as usize]);
             let dial = Dial { directory: Arc::clone(self), to: id, dial_now, kind };
-            self.runtime.spawn(dial.run(urls.to_vec())).abort_handle()
+            self.runtime.spawn(inline::task(&self.runtime, Box::pin(dial.run(urls.to_vec())))).abort_handle()
         };
         let ticks = self.runtime.spawn(Arc::clone(self).keep_ticking(id, peer.link.tick_interval())).abort_handle();
         peer.tasks = vec![dial(Kind::Urgent), dial(Kind::Bulk), ticks];

@@ -126,7 +126,7 @@ impl Worker for ApplyWorker {
     type Item = applier::Input;
     type Output = Vec<DriverItem>;
 
-    fn turn(&mut self, now: Instant, items: &mut Vec<applier::Input>, output: &mut Vec<DriverItem>) {
+    fn turn(&mut self, now: Instant, items: &mut Vec<applier::Input>, _: &mut Vec<DriverItem>) {
         if !items.is_empty() {
             self.last_input = now;
         }
@@ -142,10 +142,14 @@ impl Worker for ApplyWorker {
                 error => format!("cannot update the applied state: {error}"),
             });
         }
-        let Self { applier, read_side, effects, retired, .. } = self;
+        let effects = &mut self.effects;
         if !effects.driver.is_empty() || effects.figures != applier::Figures::default() {
             self.observer.applier_reported(now.elapsed(), &mem::take(&mut effects.figures), &effects.driver);
         }
+    }
+
+    fn publish(&mut self, output: &mut Vec<DriverItem>) {
+        let Self { applier, read_side, effects, retired, .. } = self;
         *read_side.watchers.lock().expect("no holder panics") = applier.watchers();
         for applied in effects.outputs() {
             match applied {

@@ -13,6 +13,7 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::worker::Worker;
+use crate::inline;
 
 /// A turn takes no further deferrable item once it has taken this many bytes of them. Urgent items therefore never wait
 /// for a long turn.
@@ -154,7 +155,8 @@ impl<W: Worker> Combiner<W> {
             if until <= now {
                 timer.deadline = None;
                 drop(timer);
-                self.with(|_| ()); // The current turn may have begun before the deadline.
+                // The current turn may have begun before the deadline.
+                inline::run(|| self.with(|_| ()));
                 timer = lock(&self.timer);
             } else {
                 timer.sleeps_until = Some(until);

@@ -60,6 +60,11 @@ impl<T> Queue<T> {
         self.wake_with(self.lock());
     }
 
+    /// Returns whether no item waits.
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().items.is_empty()
+    }
+
     fn wake_with(&self, mut state: MutexGuard<'_, State<T>>) {
         let wake = !state.items.is_empty() && mem::take(&mut state.is_asleep);
         drop(state);
@@ -82,7 +87,7 @@ impl<T> Queue<T> {
     /// once the queue is closed and empty.
     pub(super) fn receive(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
         loop {
-            if self.lock().items.is_empty() {
+            if self.is_empty() {
                 heap::collect_if_due();
             }
             let mut state = self.lock();

@@ -25,6 +25,9 @@ pub(super) trait Worker: Send {
     /// Processes all `items` and any expired timers. `now` is the start of the turn, and never decreases.
     fn turn(&mut self, now: Instant, items: &mut Vec<Self::Item>, output: &mut Self::Output);
 
+    /// Makes the results of the last turn visible, before its output is delivered. It must not block.
+    fn publish(&mut self, _output: &mut Self::Output) {}
+
     /// Returns the latest time for the next turn, even if no item arrives.
     fn deadline(&self) -> Option<Instant>;
 

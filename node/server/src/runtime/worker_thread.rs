@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use super::queue::Queue;
 use super::worker::{DriverItem, Worker};
+use crate::inline;
 
 /// A worker with its queue. Its thread calls [`WorkerThread::run`].
 pub(super) struct WorkerThread<T> {
@@ -24,6 +25,11 @@ impl<T: Send> WorkerThread<T> {
         self.queue.send(item);
     }
 
+    /// Returns whether items wait for the thread.
+    pub(super) fn has_items(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
     /// The thread's loop, until the queue is closed and empty. `deliver` brings the output of each turn to the driver.
     pub(super) fn run(&self, deliver: impl Fn(&mut Vec<DriverItem>)) {
         let mut worker = self.worker.lock().expect("no holder panics");
@@ -31,10 +37,13 @@ impl<T: Send> WorkerThread<T> {
         while self.queue.receive(&mut items, worker.deadline()) {
             worker.turn(Instant::now(), &mut items, &mut output);
             items.clear();
-            if !output.is_empty() {
-                deliver(&mut output);
-                output.clear();
-            }
+            inline::run(|| {
+                worker.publish(&mut output);
+                if !output.is_empty() {
+                    deliver(&mut output);
+                    output.clear();
+                }
+            });
             worker.clean_up();
         }
         worker.finish();
