@@ -9,6 +9,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::stream::watchers_of;
 use super::{Output, Response, WatchHub, WatcherId};
 use crate::{Instant, Revision, StreamId, WatchId};
 
@@ -66,7 +67,7 @@ impl FollowUps {
 impl WatchHub {
     /// Begins or prolongs the follow-ups of a stream that has requested progress.
     pub(super) fn begin_follow_ups(&mut self, stream: StreamId, is_answered: bool) {
-        let watchers = self.watchers.range((stream, WatchId(i64::MIN))..=(stream, WatchId(i64::MAX)));
+        let watchers = self.watchers.range(watchers_of(stream));
         if watchers.clone().nth(FOLLOW_UP_WATCHERS_MAX).is_some() {
             return;
         }

@@ -7,6 +7,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::stream::watchers_of;
 use super::watcher::{Watcher, WatcherState};
 use super::{Output, Response, WatchHub, WatcherId};
 use crate::{Instant, StreamId, WatchId};
@@ -18,8 +19,7 @@ impl WatchHub {
     /// Replies to a progress request. As in etcd, there is a reply only if the stream has watchers, and all of them are
     /// synced and have reached their start revision.
     pub(super) fn request_progress(&mut self, id: StreamId, out: &mut Vec<Output>) {
-        let all = (id, WatchId(i64::MIN))..=(id, WatchId(i64::MAX));
-        let mut watchers = self.watchers.range(all).map(|(_, watcher)| watcher).peekable();
+        let mut watchers = self.watchers.range(watchers_of(id)).map(|(_, watcher)| watcher).peekable();
         // Usually, that is known without visiting the watchers.
         let are_current = || self.lagging.is_empty() && self.streams[&id].latest_start <= self.revision;
         let is_answered =

@@ -1,6 +1,7 @@
 //! A client's watch stream. It assigns watch IDs and limits the bytes that are waiting for the client.
 
 use alloc::collections::BTreeSet;
+use core::ops::RangeInclusive;
 
 use super::watcher::WatcherState;
 use super::{Delivered, Output, Response, WatchHub, WatcherId, response_bytes};
@@ -95,7 +96,7 @@ impl WatchHub {
     /// Gives the turn to the stream's watcher that is furthest behind, if it has not advanced since the stream last had
     /// room. Otherwise a busy watcher could fill the stream again before every pass for the starved watcher.
     fn give_turn_to_starved(&mut self, id: StreamId) {
-        let watchers = self.watchers.range((id, WatchId(i64::MIN))..=(id, WatchId(i64::MAX)));
+        let watchers = self.watchers.range(watchers_of(id));
         let lagging = watchers.filter(|(_, watcher)| watcher.state != WatcherState::Synced);
         let furthest = lagging.map(|(&(_, watch), watcher)| (watcher.next, watch)).min();
         let stream = self.streams.get_mut(&id).expect("only open streams have room");
@@ -204,7 +205,11 @@ impl WatchHub {
 
     /// Returns the IDs of the stream's watchers.
     pub(super) fn watcher_ids(&self, id: StreamId) -> alloc::vec::Vec<WatcherId> {
-        let all = (id, WatchId(i64::MIN))..=(id, WatchId(i64::MAX));
-        self.watchers.range(all).map(|(&id, _)| id).collect()
+        self.watchers.range(watchers_of(id)).map(|(&id, _)| id).collect()
     }
+}
+
+/// Returns the range of the IDs that the stream's watchers can have.
+pub(super) fn watchers_of(id: StreamId) -> RangeInclusive<WatcherId> {
+    (id, WatchId(i64::MIN))..=(id, WatchId(i64::MAX))
 }

@@ -46,8 +46,13 @@ quorate_core::at_rest! {
 enum Step<S> {
     /// A client's request, or its report of consumed responses.
     Client(watch::Input),
-    /// A batch, with the state from before the next compaction, if there has been one.
-    Batch(Changes, Option<Arc<Published<S>>>),
+    Batch {
+        changes: Changes,
+        /// The memory that counts towards the queue's limit.
+        bytes: u64,
+        /// The state from before the next compaction, if there has been one.
+        kept: Option<Arc<Published<S>>>,
+    },
 }
 
 /// Whether the current thread may wait for the disk.
@@ -78,14 +83,16 @@ impl<S: Rows> WatchQueue<S> {
         self.history = Some((result, unserved));
     }
 
-    /// Adds a batch. If the batches then exceed `bytes_max`, they are all [skipped](Self::skip_batches).
-    pub(super) fn push_batch(&mut self, changes: Changes, bytes_max: u64) {
+    /// Adds a batch. If the batches then exceed `bytes_max`, they are all [skipped](Self::skip_batches). Without a limit, the
+    /// batch is not measured, so the hub must take it at once.
+    pub(super) fn push_batch(&mut self, changes: Changes, bytes_max: Option<u64>) {
         if self.skips_batches {
             return;
         }
-        self.bytes += changes.bytes();
-        self.steps.push_back(Step::Batch(changes, None));
-        if self.bytes > bytes_max {
+        let bytes = bytes_max.map_or(0, |_| changes.bytes());
+        self.bytes += bytes;
+        self.steps.push_back(Step::Batch { changes, bytes, kept: None });
+        if bytes_max.is_some_and(|bytes_max| self.bytes > bytes_max) {
             reach!(WatchQueueOverflows);
             self.skip_batches();
         }
@@ -95,7 +102,7 @@ impl<S: Rows> WatchQueue<S> {
     pub(super) fn keep_state(&mut self, state: &Arc<Published<S>>) {
         let (mut count, mut latest) = (0, None);
         for step in &mut self.steps {
-            if let Step::Batch(_, kept) = step {
+            if let Step::Batch { kept, .. } = step {
                 let applied = Some(kept.get_or_insert_with(|| Arc::clone(state)).applied);
                 count += usize::from(applied != latest);
                 latest = applied;
@@ -108,7 +115,7 @@ impl<S: Rows> WatchQueue<S> {
 
     /// Releases the states that [`WatchQueue::keep_state`] has kept, and their batches.
     pub(super) fn release_states(&mut self) {
-        if self.steps.iter().any(|step| matches!(step, Step::Batch(_, Some(_)))) {
+        if self.steps.iter().any(|step| matches!(step, Step::Batch { kept: Some(_), .. })) {
             self.skip_batches();
         }
     }
@@ -149,7 +156,7 @@ impl<S: Rows> WatchQueue<S> {
             self.bytes -= step.bytes();
             match step {
                 Step::Client(input) => hub.step_without_pass(now, input, newest, out),
-                Step::Batch(changes, kept) => {
+                Step::Batch { changes, kept, .. } => {
                     let Published { view, rows, .. } = kept.as_deref().unwrap_or(newest);
                     hub.publish(now, changes, view, rows, out);
                 }
@@ -172,12 +179,12 @@ impl<S: Rows> WatchQueue<S> {
 
 impl<S: Rows> Step<S> {
     fn needs_disk(&self, hub: &WatchHub, newest: &Published<S>) -> bool {
-        let Self::Batch(changes, kept) = self else { return false };
+        let Self::Batch { changes, kept, .. } = self else { return false };
         let Published { view, rows, .. } = kept.as_deref().unwrap_or(newest);
         hub.publishing_needs_disk(changes, view, rows)
     }
 
     fn bytes(&self) -> u64 {
-        if let Self::Batch(changes, _) = self { changes.bytes() } else { 0 }
+        if let Self::Batch { bytes, .. } = self { *bytes } else { 0 }
     }
 }

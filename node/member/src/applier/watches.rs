@@ -74,7 +74,7 @@ impl<B: Backends> Applier<B> {
             self.watch_queue.skip_batches();
         } else {
             // A hub that is not lent takes the batch at once.
-            let bytes_max = if self.hub.is_some() { u64::MAX } else { self.config.watch.ring_bytes_max };
+            let bytes_max = self.hub.is_none().then_some(self.config.watch.ring_bytes_max);
             self.watch_queue.push_batch(Changes::take(batch), bytes_max);
         }
         self.serve_watchers(now, effects);
