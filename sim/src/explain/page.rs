@@ -93,7 +93,10 @@ fn excerpt_of(view: &View<'_>, at: Option<Nanos>) -> Value {
     anchors.push(opening);
 
     // Successive moments share most of their parts, so the page has each distinct part once.
-    let (mut cards, mut cells, mut rows, mut moments) = (Table::new(), Table::new(), Table::new(), Table::new());
+    let mut cards = Table::new();
+    let mut cells = Table::new();
+    let mut rows = Table::new();
+    let mut moments = Table::new();
     let mut replay = Replay::new(view);
     let is_notable =
         |event: &Event| event.mark != Mark::None || matches!(event.kind, Kind::Fault | Kind::Log | Kind::Member);

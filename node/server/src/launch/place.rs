@@ -66,6 +66,8 @@ pub(super) async fn follow(server: Arc<Server>, directory: Arc<Directory>, files
 }
 
 async fn save(server: &Server, files: &PlaceFiles, marks: &Marks) -> std::io::Result<()> {
-    let (files, marks, resources) = (files.clone(), marks.clone(), &server.resources);
+    let files = files.clone();
+    let marks = marks.clone();
+    let resources = &server.resources;
     resources.workers.run(&resources.own_client, Cost::Short, move || files.write(&marks)).await
 }

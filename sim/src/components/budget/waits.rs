@@ -98,7 +98,9 @@ fn unread_replies(budget: &Budget, _: &mut Rng) -> Outcome {
 
 /// The small responses of a watch stream bypass the lanes too, until its client has left too many unread.
 fn small_events(budget: &Budget, rng: &mut Rng) -> Outcome {
-    let (backlogs, stream, limits) = (Backlogs::new(budget.clone()), StreamId(1), budget.limits());
+    let backlogs = Backlogs::new(budget.clone());
+    let stream = StreamId(1);
+    let limits = budget.limits();
     let _open = backlogs.open(stream, &Client::new(1), 1);
     let bytes = limits.small_bytes - rng.below(1_000);
     for unread in 0..2 * limits.free_bytes / bytes {

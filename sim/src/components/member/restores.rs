@@ -156,8 +156,11 @@ fn attempt(member: &mut Standalone, saved: &Saved, id: u64, rng: &mut Rng) -> Ou
 fn run_client(member: &mut Standalone, saved: &Saved, plan: Plan, rng: &mut Rng) -> Outcome<Ending> {
     let is_approved = rng.chance(9, 10);
     let mut pause = if is_approved { SECOND / 20 } else { 10 * SECOND };
-    let (mut now, mut chunks) = (Instant(0), saved.chunks.iter().cloned());
-    let (mut client, mut actions, mut late) = (Restore::new(now, plan), Vec::new(), Vec::new());
+    let mut now = Instant(0);
+    let mut chunks = saved.chunks.iter().cloned();
+    let mut client = Restore::new(now, plan);
+    let mut actions = Vec::new();
+    let mut late = Vec::new();
     for _ in 0..STEPS_MAX {
         actions.extend(std::iter::from_fn(|| client.poll(now)));
         if let Some(ending) = client.ending() {

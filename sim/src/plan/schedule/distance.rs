@@ -43,7 +43,9 @@ impl FromStr for Distance {
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let wrong = |problem: String| ParseError(format!("{problem}, as in `link from=m4,m5 round-trip=80ms`"));
-        let (mut from, mut to, mut round_trip) = (None, None, None);
+        let mut from = None;
+        let mut to = None;
+        let mut round_trip = None;
         for word in text.split_whitespace() {
             let group = |list: &str| {
                 let mask = list.split(',').try_fold(0_u64, |mask, name| Some(mask | 1 << parse_member(name)?));
