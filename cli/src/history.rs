@@ -25,6 +25,14 @@ pub(crate) fn is_denied(status: &Status) -> bool {
     status.code() == Code::PermissionDenied || Reason::within(status.message()) == Error::PermissionDenied
 }
 
+/// Fails if `revision` is after `head`, which is the current revision.
+pub(crate) fn check_revision_exists(revision: i64, head: i64) -> Result<()> {
+    if revision > head {
+        return Err(Failure::error(format!("revision {revision} does not exist yet: the current revision is {head}")));
+    }
+    Ok(())
+}
+
 /// The history of some keys in a running cluster.
 pub(crate) struct History {
     pub(crate) client: Arc<Client>,
@@ -79,11 +87,7 @@ impl History {
     /// Returns the current revision, which must be at least `revision`.
     pub(crate) async fn head_including(&self, revision: i64) -> Result<i64> {
         let head = self.head().await?.revision;
-        if revision > head {
-            return Err(Failure::error(format!(
-                "revision {revision} does not exist yet: the current revision is {head}"
-            )));
-        }
+        check_revision_exists(revision, head)?;
         Ok(head)
     }
 

@@ -3,4 +3,5 @@
 pub(crate) mod condition;
 pub(crate) mod seconds;
 pub(crate) mod snapshot_keys;
+pub(crate) mod stored;
 pub(crate) mod values;

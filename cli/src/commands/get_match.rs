@@ -3,66 +3,46 @@
 
 use bytes::Bytes;
 use quorate_api::etcdserverpb::range_request::SortTarget;
-use quorate_api::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use quorate_api::etcdserverpb::{RangeRequest, RangeResponse};
 use quorate_api::mvccpb::KeyValue;
 use regex::bytes::Regex;
 
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
 use crate::line::Context;
-use crate::options::snapshot_keys::{self, Snapshot, is_within_bounds, sort_and_limit};
-use crate::pages::Pages;
+use crate::options::snapshot_keys::{is_within_bounds, sort_and_limit};
+use crate::options::stored::Stored;
 
 pub(super) const FLAG: Flag =
     Flag::string("match", "", "return only keys whose value contains a match of this regular expression");
 
 /// Answers `request` as if its range had only the matching keys, so its limit and its count apply to those.
-pub(super) async fn search(context: &Context, request: &RangeRequest) -> Result<RangeResponse> {
+///
+/// It blocks, so the caller leaves the async runtime with `block_in_place`.
+pub(super) fn search(context: &Context, request: &RangeRequest) -> Result<RangeResponse> {
     let pattern = Regex::new(context.args.string(FLAG.name))
         .map_err(|error| Failure::bad_args(format!("invalid --match: {error}")))?;
     let keeps_values = !request.keys_only || request.sort_target() == SortTarget::Value;
     let kept_max = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).map(|limit| limit.saturating_mul(2));
     let mut response = RangeResponse::default();
-    let header = scan(context, request, |kv| {
-        if !pattern.is_match(&kv.value) {
-            return;
+    let stored = Stored::open(context, request)?;
+    for page in stored.pages(|_| true) {
+        for kv in page?.into_iter().filter(|kv| pattern.is_match(&kv.value)) {
+            response.count += 1;
+            if !request.count_only && is_within_bounds(request, kv.create_revision, kv.mod_revision) {
+                // Without the copies, each match would keep its whole page in memory.
+                let value = if keeps_values { Bytes::copy_from_slice(&kv.value) } else { Bytes::new() };
+                response.kvs.push(KeyValue { key: Bytes::copy_from_slice(&kv.key), value, ..kv });
+            }
+            if kept_max == Some(response.kvs.len()) {
+                response.more |= sort_and_limit(request, &mut response.kvs);
+            }
         }
-        response.count += 1;
-        if !request.count_only && is_within_bounds(request, kv.create_revision, kv.mod_revision) {
-            // Without the copies, each match would keep its whole page in memory.
-            let value = if keeps_values { Bytes::copy_from_slice(&kv.value) } else { Bytes::new() };
-            response.kvs.push(KeyValue { key: Bytes::copy_from_slice(&kv.key), value, ..kv });
-        }
-        if kept_max == Some(response.kvs.len()) {
-            response.more |= sort_and_limit(request, &mut response.kvs);
-        }
-    });
-    response.header = Some(header.await?);
+    }
+    response.header = Some(stored.header);
     response.more |= sort_and_limit(request, &mut response.kvs);
     if request.keys_only {
         response.kvs.iter_mut().for_each(|kv| kv.value.clear());
     }
     Ok(response)
-}
-
-/// Visits each key in the range of `request`, and returns the header for the response.
-async fn scan(context: &Context, request: &RangeRequest, mut visit: impl FnMut(KeyValue)) -> Result<ResponseHeader> {
-    let RangeRequest { key, range_end, revision, serializable, .. } = request.clone();
-    if snapshot_keys::is_wanted(&context.args)? {
-        let snapshot = Snapshot::open(&context.args, (key, range_end), revision)?;
-        for key in snapshot.keys() {
-            visit(snapshot.read(key, true)?);
-        }
-        return Ok(ResponseHeader { revision: snapshot.revision, ..Default::default() });
-    }
-    let client = context.client()?;
-    let first = RangeRequest { key, revision, serializable, ..Default::default() };
-    let header = client.range(RangeRequest { count_only: true, ..first.clone() }).await?.header.unwrap_or_default();
-    let revision = if revision == 0 { header.revision } else { revision };
-    let client = client.silent();
-    let mut pages = Pages::new(&client, RangeRequest { range_end, revision, ..first });
-    while let Some(page) = pages.next().await? {
-        page.into_iter().for_each(&mut visit);
-    }
-    Ok(header)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use tokio::task::block_in_place;
 
 use crate::commands::{del_preview, get_match};
 use crate::failure::{Failure, Result};
@@ -110,7 +111,7 @@ pub(super) async fn get(context: &Context) -> Result<()> {
     let decoder = if wants_text { Decoder::of_all_values(context) } else { Decoder::new(context)? };
     let has_values = !request.keys_only;
     let mut response = if args.is_given(get_match::FLAG.name) {
-        get_match::search(context, &request).await?
+        block_in_place(|| get_match::search(context, &request))?
     } else if snapshot_keys::is_wanted(args)? {
         Snapshot::range(args, &request)?
     } else if args.bool("stream") {

@@ -13,6 +13,7 @@ mod apply;
 mod contents;
 mod directory;
 mod document;
+mod entries;
 pub(super) mod export;
 pub(super) mod import;
 mod input;
@@ -26,7 +27,6 @@ mod report;
 mod source;
 mod spool;
 mod step;
-mod stored;
 mod write;
 
 use bytes::Bytes;

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use rustix::fs::{FileType, fstat};
 
+use super::entries::Entries;
 use super::output_dir::{self, OutputDir};
-use super::stored::Stored;
 use super::write::Writer;
 use super::{directory, keys};
 use crate::commands::changes;
@@ -86,7 +86,7 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     let selected = select(args)?;
     context.check_format()?;
     if let Some(directory) = OutputDir::of(args, &selected)? {
-        let stored = Stored::open(context, selected)?;
+        let stored = Entries::open(context, selected)?;
         if let Some(count) = directory.export(&stored)? {
             summarize(args, &stored, count, 0);
         }
@@ -99,7 +99,7 @@ pub(crate) fn export(context: &Context) -> Result<()> {
     if destination != Destination::File {
         progress::hide();
     }
-    let stored = Stored::open(context, selected)?;
+    let stored = Entries::open(context, selected)?;
     let (count, leased) = match target {
         STDOUT => write(&stored, &mut crate::print::private_stdout(), None).map_err(|error| match error {
             Error::Read(failure) => failure,
@@ -114,8 +114,8 @@ pub(crate) fn export(context: &Context) -> Result<()> {
 }
 
 /// Reports that `count` keys were exported, `leased` of them with their lease.
-fn summarize(args: &Args, stored: &Stored, count: u64, leased: u64) {
-    eprintln!("Exported {} at revision {}.", keys(count), stored.revision);
+fn summarize(args: &Args, stored: &Entries, count: u64, leased: u64) {
+    eprintln!("Exported {} at revision {}.", keys(count), stored.revision());
     if leased > 0 {
         eprintln!(
             "{} {} a lease. import fails if a lease no longer exists, unless you add --leases=grant or \
@@ -140,7 +140,7 @@ fn select(args: &Args) -> Result<Keys> {
 }
 
 /// Writes the file `path`, and returns the result of [`write()`].
-fn save(stored: &Stored, path: &str) -> Result<(u64, u64)> {
+fn save(stored: &Entries, path: &str) -> Result<(u64, u64)> {
     // The partial file must be removed before a signal ends the process.
     let signals = Noted::new()?;
     let (part, mut result) = (format!("{path}.{}.part", std::process::id()), Ok((0, 0)));
@@ -161,9 +161,9 @@ fn save(stored: &Stored, path: &str) -> Result<(u64, u64)> {
 }
 
 /// Returns the number of written keys, and the number of those with a lease. It stops at any of the `signals`.
-fn write(stored: &Stored, out: &mut dyn Write, signals: Option<&Noted>) -> std::result::Result<(u64, u64), Error> {
+fn write(stored: &Entries, out: &mut dyn Write, signals: Option<&Noted>) -> std::result::Result<(u64, u64), Error> {
     let mut writer = Writer::new(out);
-    writer.header(&stored.keys, stored.revision)?;
+    writer.header(&stored.keys, stored.revision())?;
     stored.scan(&mut |entry| {
         if signals.and_then(Noted::signal).is_some() {
             return Err(Error::Write(io::ErrorKind::Interrupted.into()));

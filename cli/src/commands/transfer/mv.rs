@@ -4,10 +4,10 @@ use quorate_api::etcdserverpb::RangeRequest;
 use tokio::task::block_in_place;
 
 use super::contents::{Contents, Selection};
+use super::entries::Entries;
 use super::leases::{Leases, Policy};
 use super::plan::{Limits, Overwrite, Plan};
 use super::report::{Mode, Report};
-use super::stored::Stored;
 use super::{Entry, keys, quote};
 use crate::client::Client;
 use crate::failure::{Failure, Result};
@@ -99,7 +99,7 @@ pub(super) fn check_apart(from: &[u8], to: &[u8]) -> Result<()> {
 fn read(client: &Client, selected: Keys, to: &[u8]) -> Result<(Contents<'static>, i64)> {
     let request_bytes_max = client.config().max_request_bytes;
     let mut contents = Contents::new(Selection { prefix: None, destination: None, request_bytes_max });
-    let stored = Stored::in_cluster(client.silent_twin(), selected, 0)?;
+    let stored = Entries::in_cluster(client.silent_twin(), selected)?;
     let from = &stored.keys.prefix;
     stored.each(|entry| {
         let key = [to, &entry.key[from.len()..]].concat().into();
@@ -112,6 +112,6 @@ fn read(client: &Client, selected: Keys, to: &[u8]) -> Result<(Contents<'static>
             quote(from)
         ))),
         (0, _) => Err(Failure::error(format!("no key has the prefix {}, so there is nothing to move", quote(from)))),
-        _ => Ok((contents, stored.revision)),
+        _ => Ok((contents, stored.revision())),
     }
 }

@@ -15,8 +15,8 @@ use quorate_system::private;
 
 use super::contents::KeySet;
 use super::directory::{self, Links, hides, is_reserved, problem, read_up_to, show};
+use super::entries::Entries;
 use super::spool::Spool;
-use super::stored::Stored;
 use super::{DEPTH_MAX, Entry, Sample, counted, quote};
 use crate::failure::{Failure, Result};
 use crate::flags::{Args, Flag};
@@ -97,7 +97,7 @@ impl<'a> OutputDir<'a> {
     }
 
     /// Writes the `stored` keys, and returns their number unless this is a dry run.
-    pub(super) fn export(mut self, stored: &Stored) -> Result<Option<u64>> {
+    pub(super) fn export(mut self, stored: &Entries) -> Result<Option<u64>> {
         let mut count = 0;
         let mut leased = Sample::default();
         stored.each(|entry| {

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use super::contents::Contents;
 use super::document::{self, Syntax};
+use super::entries::Entries;
 use super::mv::check_apart;
-use super::stored::Stored;
 use super::{directory, input, quote, read};
 use crate::client::Client;
 use crate::failure::{Failure, Result};
@@ -68,7 +68,7 @@ impl<'a> Source<'a> {
     pub(super) fn read(&self, client: &Client, contents: &mut Contents<'_>) -> Result<()> {
         match *self {
             Self::Prefix(prefix) => {
-                let stored = Stored::in_cluster(client.silent_twin(), Keys::new(prefix.as_bytes(), Filter::All), 0)?;
+                let stored = Entries::in_cluster(client.silent_twin(), Keys::new(prefix.as_bytes(), Filter::All))?;
                 let refuse = |reason: String| refusal(prefix, &reason);
                 stored.each(|entry| contents.add(entry, Some(prefix.as_bytes())).map_err(refuse))
             }
