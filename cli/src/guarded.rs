@@ -10,7 +10,6 @@ use quorate_member::status::Reason;
 use tonic::Status;
 
 use crate::flags::Flag;
-use crate::key_range::prefix_range;
 
 pub(crate) const ACCEPT_SKIPPED: Flag = Flag::bool("accept-skipped", "succeed even if some keys are skipped");
 /// The maximum number of consecutive retries of a write.
@@ -40,10 +39,9 @@ pub(crate) fn has_revision(key: &Bytes, mod_revision: i64) -> Compare {
     }
 }
 
-/// Returns the comparison that no existing key with `prefix` was written after `revision`.
-pub(crate) fn is_unwritten_since(prefix: &[u8], revision: i64) -> Compare {
-    let (key, range_end) = prefix_range(prefix);
-    Compare { result: CompareResult::Less.into(), range_end, ..has_revision(&key, revision + 1) }
+/// Returns the comparison that no existing key from `key` up to `range_end` was written after `revision`.
+pub(crate) fn is_unwritten_since(key: &Bytes, range_end: Bytes, revision: i64) -> Compare {
+    Compare { result: CompareResult::Less.into(), range_end, ..has_revision(key, revision + 1) }
 }
 
 /// Returns the comparison that `key` has this `mod_revision`, and the operation that gives it `state`.

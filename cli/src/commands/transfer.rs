@@ -15,6 +15,7 @@ mod directory;
 mod document;
 mod entries;
 pub(super) mod export;
+mod fence;
 pub(super) mod import;
 mod input;
 mod leases;

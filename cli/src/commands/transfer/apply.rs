@@ -6,11 +6,12 @@
 use std::mem;
 
 use futures_util::future::join_all;
-use quorate_api::etcdserverpb::{Compare, PutRequest, TxnRequest};
+use quorate_api::etcdserverpb::{PutRequest, TxnRequest};
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::backoff;
 use tonic::{Code, Status};
 
+use super::fence::Fence;
 use super::keys;
 use super::leases::Policy;
 use super::plan::{Overwrite, Plan, failure_at};
@@ -65,7 +66,16 @@ impl Plan {
         let progress = Progress::counting(count, "keys");
         if is_atomic {
             let steps = rounds.take(self.limits.write_keys, usize::MAX)?;
+            let fenced_prefix = self.fence.as_ref().map(|fence| escape::name(&fence.prefix));
             if let Commit::Done = self.commit(&steps).await? {
+                if let Some(prefix) = fenced_prefix
+                    && self.fence.is_none()
+                {
+                    progress.note(&format!(
+                        "Warning: the transaction had no room to check whether another client has written other keys \
+                         with the prefix {prefix} meanwhile."
+                    ));
+                }
                 steps.iter().for_each(|step| self.report.add(step));
                 return self.report.flush(&progress);
             }
@@ -91,7 +101,7 @@ impl Plan {
         let mut failures = 0;
         let mut is_in_doubt = false;
         loop {
-            match self.write(steps, self.fence.clone()).await {
+            match self.write(steps, self.fence.as_ref()).await {
                 Ok(true) => return Ok(Commit::Done),
                 Ok(false) => break,
                 Err(status) if is_too_large(&status) && !is_in_doubt => {
@@ -128,7 +138,7 @@ impl Plan {
         let first = |wanted| states.iter().position(|(state, _)| *state == wanted);
         let changed = first(State::Changed).or_else(|| first(State::Done)).map(|at| &steps[at].entry);
         let name = match (changed, &self.fence) {
-            (None, Some(fence)) => format!("a key with the prefix {}", escape::name(&fence.key)),
+            (None, Some(fence)) => format!("a key with the prefix {}", escape::name(&fence.prefix)),
             (None, None) => "a key".to_owned(),
             (Some(entry), _) if entry.is_moved() => {
                 format!("{} or {}", escape::name(&entry.origin), escape::name(&entry.key))
@@ -217,7 +227,7 @@ impl Plan {
     }
 
     /// Makes the writes of `steps` in one transaction. Returns false if one of their keys has changed, or `fence` fails.
-    async fn write(&self, steps: &[Step], fence: Option<Compare>) -> std::result::Result<bool, Status> {
+    async fn write(&self, steps: &[Step], fence: Option<&Fence>) -> std::result::Result<bool, Status> {
         self.leases.provide(&self.client, steps).await?;
         let mut writes = Vec::new();
         for step in steps {
@@ -227,7 +237,9 @@ impl Plan {
             }
         }
         let (mut compare, success): (Vec<_>, _) = writes.into_iter().unzip();
-        compare.extend(fence);
+        if let Some(fence) = fence {
+            compare.extend_from_slice(&fence.comparisons);
+        }
         Ok(self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded)
     }
 

@@ -5,6 +5,7 @@ use tokio::task::block_in_place;
 
 use super::contents::{Contents, Selection};
 use super::entries::Entries;
+use super::fence::Fence;
 use super::leases::{Leases, Policy};
 use super::plan::{Limits, Overwrite, Plan};
 use super::report::{Mode, Report};
@@ -12,7 +13,6 @@ use super::{Entry, keys, quote};
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::flags::Flag;
-use crate::guarded::is_unwritten_since;
 use crate::history::{Filter, Keys};
 use crate::line::Context;
 
@@ -42,7 +42,7 @@ pub(crate) async fn mv(context: &Context) -> Result<()> {
     let mut limits = Limits::parse(args, OPS_PER_KEY)?;
     let client = context.client()?;
     let (contents, revision) = block_in_place(|| read(&client, selected.clone(), to))?;
-    let fence = (selected.filter == Filter::All).then(|| is_unwritten_since(from, revision));
+    let fence = (selected.filter == Filter::All).then(|| Fence::new(from, revision, Vec::new()));
     if contents.has_kubernetes_objects {
         limits = limits.for_kubernetes(args);
     }

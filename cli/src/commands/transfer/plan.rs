@@ -4,11 +4,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_api::etcdserverpb::request_op::Request;
 use quorate_api::etcdserverpb::response_op::Response;
-use quorate_api::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
+use quorate_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::backoff;
 use tonic::{Code, Status};
 
+use super::fence::Fence;
 use super::leases::Leases;
 use super::report::Report;
 use super::spool::Spool;
@@ -17,7 +18,7 @@ use super::{Entry, Sample};
 use crate::client::{Client, may_pass};
 use crate::failure::{Failure, Result};
 use crate::flags::Args;
-use crate::guarded::{RETRIES_MAX, ROUND_TXNS_MAX, TXN_BYTES, is_too_large, is_unwritten_since, round_keys};
+use crate::guarded::{RETRIES_MAX, ROUND_TXNS_MAX, TXN_BYTES, is_too_large, round_keys};
 use crate::history::is_same;
 use crate::key_range::prefix_range;
 use crate::pages::Pages;
@@ -63,7 +64,7 @@ pub(super) struct Plan {
     pub(super) limits: Limits,
     pub(super) overwrite: Overwrite,
     /// A further condition of an atomic change, which covers the keys that it does not write.
-    pub(super) fence: Option<Compare>,
+    pub(super) fence: Option<Fence>,
     /// The steps to write. The others, and all steps of a dry run, are reported at once.
     pub(super) changes: Spool<Step>,
     change_count: usize,
@@ -130,7 +131,7 @@ impl Plan {
     /// Adds a step for each key with `prefix` for which `choose` returns an action. Returns the keys to be deleted.
     ///
     /// An atomic change then fails if any key with the prefix is written after `revision`, so that two deployments cannot
-    /// mix. That excludes a prefix with leases, whose clients write at any time.
+    /// mix. That excludes the keys that have a lease, because their clients write them at any time.
     pub(super) async fn prune(
         &mut self,
         prefix: &[u8],
@@ -143,10 +144,13 @@ impl Plan {
         // This reads the values too, because etcd omits the leases from a list of keys.
         let mut pages = Pages::new(&client, RangeRequest { key, range_end, ..Default::default() });
         let mut deleted = Sample::default();
-        let mut has_leases = false;
+        let mut leased = Vec::new();
         while let Some(page) = pages.next().await? {
             for kv in &page {
-                has_leases |= kv.lease != 0;
+                if kv.lease != 0 {
+                    // Without the copy, the key would keep its whole page in memory.
+                    leased.push(Bytes::copy_from_slice(&kv.key));
+                }
                 let Some(action) = choose(kv) else { continue };
                 if action == Action::Delete {
                     deleted.add(&kv.key);
@@ -155,7 +159,7 @@ impl Plan {
             }
             self.report.flush(&progress)?;
         }
-        self.fence = (!has_leases).then(|| is_unwritten_since(prefix, revision));
+        self.fence = Some(Fence::new(prefix, revision, leased));
         Ok(deleted)
     }
 

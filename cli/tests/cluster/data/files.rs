@@ -113,6 +113,36 @@ fn a_concurrent_write_fails_an_atomic_import_and_survives_a_large_prune() {
 }
 
 #[test]
+fn concurrent_deployments_do_not_mix_beside_keys_with_leases() {
+    let scenario = |shell: Shell| {
+        // The probe sends the largest value first, so that must be another one.
+        let tree = Tree::with(&[("ours/1", "the-largest-value"), ("ours/2", "held-back")]);
+        let deploy = |name: &str| format!("import {} --dest-prefix=a/ --prune --yes", tree.at(name));
+        let lease = shell.grant();
+        shell.ok(&format!("put a/leader me --lease={lease}; put a/worker me --lease={lease}"));
+        // These keys are before, between and after the keys with a lease.
+        for name in ["first", "middle", "zone"] {
+            tree.write(format!("{name}/{name}"), "theirs");
+            let (code, _, error) = overtaken(shell, &deploy("ours"), "held-back", &deploy(name));
+            assert!(code == Some(10) && error.contains("has changed a key with the prefix a/"), "{name}: {error}");
+            assert_eq!(shell.ok(&format!("del a/{name}")), "1\n");
+            assert_eq!(shell.ok("get a/ --prefix"), "a/leader\nme\na/worker\nme\n");
+        }
+        let (code, _, error) =
+            overtaken(shell, &deploy("ours"), "held-back", &format!("put a/leader you --lease={lease}"));
+        assert_eq!(code, Some(0), "{error}");
+
+        // The comparisons for the gaps between this many keys exceed the server's limit.
+        for number in 0..6 {
+            shell.ok(&format!("put a/worker/{number} me --lease={lease}"));
+        }
+        let (code, _, warning) = shell.run(&deploy("first"));
+        assert!(code == Some(0) && warning.contains("had no room to check"), "{warning}");
+    };
+    on_quorate(scenario, &["--max-txn-ops=8"]);
+}
+
+#[test]
 fn a_lost_reply_and_a_later_write_leave_the_outcome_unknown() {
     let scenario = |shell: Shell| {
         let tree = Tree::with(&[("1", "the-largest-value"), ("2", "held-back")]);
