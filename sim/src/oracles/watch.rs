@@ -23,9 +23,10 @@ use quorate_jepsen::watch::{self, Truth};
 
 use super::evidence::Clue;
 use super::{Oracle, Verdict, Violation};
+use crate::devices::name::Name;
 use crate::plan::wire;
 pub(crate) use crate::plan::workload::watcher::WatchChecker;
-use crate::plan::workload::watcher::{Notification, Watcher};
+use crate::plan::workload::watcher::{Notification, WatchOptions, Watcher};
 
 /// Compares the notifications that `watcher` got since the last check with the history, and forgets them. Returns their
 /// number.
@@ -35,14 +36,16 @@ use crate::plan::workload::watcher::{Notification, Watcher};
 pub(crate) fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Result<u64, Violation> {
     let all = std::mem::take(&mut watcher.notifications);
     for notification in &all {
-        let from = if let Notification::Created { from, .. } = notification { Some(*from) } else { None };
-        let new = from.map(|from| watch::Watcher::new(request(watcher, from)));
-        let WatchChecker { watcher: checker, announced, recent } = &mut watcher.checker;
-        *checker = new.or(checker.take());
+        if let Notification::Created { from, member, .. } = notification {
+            watcher.checker.watcher = Some(watch::Watcher::new(request(watcher, *from)));
+            watcher.checker.member = *member;
+        }
+        let WatchChecker { watcher: checker, member, announced, recent } = &mut watcher.checker;
         let Some(checker) = checker else {
             return Err(Oracle::Watch.violation(format!("notified before it was created: {}", brief(notification))));
         };
-        check_boundaries(notification, announced)?;
+        check_boundaries(notification, announced)
+            .map_err(|violation| attribute(violation, &watcher.options, *member))?;
         let verdict = checker.receive(truth, &response(notification));
         if recent.len() == 4 {
             recent.pop_front();
@@ -50,9 +53,8 @@ pub(crate) fn check_notifications(watcher: &mut Watcher, truth: Truth<'_>) -> Re
         recent.push_back(brief(notification));
         verdict.map_err(|violation| {
             let recent: Vec<&str> = recent.iter().map(String::as_str).collect();
-            Oracle::Watch
-                .violation(format!("{}\n  before: {}", violation.text, recent.join("; ")))
-                .involving([clue(notification)])
+            let text = format!("{}\n  before: {}", violation.text, recent.join("; "));
+            attribute(Oracle::Watch.violation(text).involving([clue(notification)]), &watcher.options, *member)
         })?;
     }
     Ok(all.len() as u64)
@@ -83,7 +85,17 @@ fn check_boundaries(notification: &Notification, announced: &mut Revision) -> Ve
 pub(crate) fn check_complete(watcher: &Watcher, truth: Truth<'_>, last: Revision) -> Verdict {
     let checker = watcher.checker.watcher.as_ref().filter(|_| !watcher.finished);
     let verdict = checker.map_or(Ok(()), |checker| checker.must_have(truth, last));
-    verdict.map_err(|violation| Oracle::Watch.violation(violation.text).involving([Clue::Revision(last)]))
+    verdict.map_err(|violation| {
+        let violation = Oracle::Watch.violation(violation.text).involving([Clue::Revision(last)]);
+        attribute(violation, &watcher.options, watcher.checker.member)
+    })
+}
+
+/// Adds the watcher's options, and the member that has served it, to `violation`.
+fn attribute(violation: Violation, options: &WatchOptions, member: usize) -> Violation {
+    violation
+        .redescribed(|text| format!("{text}\n  watcher on {}: {options:?}", Name(member)))
+        .involving([Clue::Member(member)])
 }
 
 fn request(watcher: &Watcher, start: Option<Revision>) -> watch::Request {
@@ -127,7 +139,7 @@ fn clue(notification: &Notification) -> Clue {
 /// A notification as short text, without keys and values.
 fn brief(notification: &Notification) -> String {
     match notification {
-        Notification::Created { from, header } => format!("created at {header}, from {from:?}"),
+        Notification::Created { from, header, .. } => format!("created at {header}, from {from:?}"),
         Notification::Events { header, events } => {
             let revisions: Vec<i64> = events.iter().filter_map(|e| Some(e.kv.as_ref()?.mod_revision)).collect();
             format!("events of {revisions:?} at {header}")
@@ -144,7 +156,6 @@ mod tests {
 
     use super::*;
     use crate::oracles::fixtures::event;
-    use crate::plan::workload::watcher::WatchOptions;
 
     fn store() -> Kv {
         let mut kv = Kv::default();
@@ -163,7 +174,7 @@ mod tests {
             prev_kv: false,
             progress_notify: false,
         };
-        let mut notifications = vec![Notification::Created { from: Some(Revision(2)), header: Revision(4) }];
+        let mut notifications = vec![Notification::Created { from: Some(Revision(2)), header: Revision(4), member: 0 }];
         let events =
             revisions.iter().map(|&at| Notification::Events { header: Revision(4), events: vec![event(&kv, at)] });
         notifications.extend(events);

@@ -51,7 +51,7 @@ impl WatchConnection {
     /// Opens a stream, from where the last one broke. Returns the request to send.
     pub(crate) fn connect(&mut self, member: usize, connection: u64) -> pb::WatchRequest {
         (self.member, self.connection, self.connected) = (member, connection, true);
-        let create = pb::watch_request::RequestUnion::CreateRequest(self.watcher.reconnect());
+        let create = pb::watch_request::RequestUnion::CreateRequest(self.watcher.reconnect(member));
         pb::WatchRequest { request_union: Some(create) }
     }
 

@@ -50,6 +50,8 @@ pub(crate) enum Notification {
         from: Option<Revision>,
         /// The store's revision at that time.
         header: Revision,
+        /// The machine of that member.
+        member: usize,
     },
     /// Events; the fragments of a response are joined.
     Events {
@@ -78,6 +80,8 @@ fn request(request: RequestUnion) -> pb::WatchRequest {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WatchChecker {
     pub(crate) watcher: Option<quorate_jepsen::watch::Watcher>,
+    /// The member that has sent the latest checked notification.
+    pub(crate) member: usize,
     /// The revision in the header of the watcher's creation, or of its last events.
     pub(crate) announced: Revision,
     /// Short descriptions of the latest notifications, for error messages.
@@ -97,6 +101,8 @@ pub(crate) struct Watcher {
     changes: usize,
     /// The first revision that the present stream was asked for; `None`: from now on.
     from: Option<Revision>,
+    /// The member at the other end of the present stream.
+    member: usize,
     /// The compacted revision, if that canceled the watcher.
     compacted: Option<Revision>,
     /// The first revision to ask for on the next stream; `None`: from now on.
@@ -242,7 +248,7 @@ impl WatchClient {
         let mut requests = Vec::new();
         let watchers = self.watchers.iter_mut().enumerate().skip(first);
         for (number, watcher) in watchers.filter(|(_, watcher)| !watcher.finished) {
-            let mut create = watcher.reconnect();
+            let mut create = watcher.reconnect(self.member);
             if create.start_revision < 0 {
                 watcher.finished = true;
             } else if !watcher.options.is_everything()
@@ -483,8 +489,9 @@ impl Watcher {
         }
     }
 
-    /// Returns the request that recreates this watcher on a new stream.
-    pub(crate) fn reconnect(&mut self) -> pb::WatchCreateRequest {
+    /// Returns the request that recreates this watcher on a new stream to `member`.
+    pub(crate) fn reconnect(&mut self, member: usize) -> pb::WatchCreateRequest {
+        self.member = member;
         self.live = false;
         self.partial.clear();
         self.create()
@@ -530,6 +537,7 @@ impl Watcher {
             checker: WatchChecker::default(),
             changes: 0,
             from: None,
+            member: 0,
             compacted: None,
             next: None,
             finished: false,
@@ -556,7 +564,7 @@ impl Watcher {
             }
             self.live = true;
             self.from = self.next;
-            self.notifications.push(Notification::Created { from: self.next, header });
+            self.notifications.push(Notification::Created { from: self.next, header, member: self.member });
             self.next.get_or_insert(header.next());
             return Ok(());
         }
