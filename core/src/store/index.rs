@@ -276,9 +276,21 @@ impl Versions<'_> {
 
     /// Returns the newest revision at or before `main`, if the key existed then.
     pub(super) fn at(&self, main: Revision) -> Option<Rev> {
+        self.counted_at(main).map(|(rev, _)| rev)
+    }
+
+    /// Returns the results of [`Versions::at`] and [`Versions::former_meta`], with one search.
+    pub(super) fn with_meta_at(&self, main: Revision) -> Option<(Rev, Option<Meta>)> {
+        let (rev, count) = self.counted_at(main)?;
+        Some((rev, self.derived_meta(rev.main(), rev.sub(), || Some((rev, count)))))
+    }
+
+    /// Returns the result of [`Versions::at`], and the number of revisions up to and including it.
+    fn counted_at(&self, main: Revision) -> Option<(Rev, usize)> {
         let last = self.last();
-        let rev = if last.main() <= main { last } else { self.older(|rev| rev.main() <= main)?.0 };
-        (!rev.is_tombstone()).then_some(rev)
+        let found =
+            if last.main() <= main { (last, self.newest.earlier() + 1) } else { self.older(|rev| rev.main() <= main)? };
+        (!found.0.is_tombstone()).then_some(found)
     }
 
     /// Returns the revision just before (`main`, `sub`), if it is retained and the key existed then.
@@ -290,11 +302,18 @@ impl Versions<'_> {
     /// Derives the metadata of the put at (`main`, `sub`) from the newest put, which saves reading its record.
     /// Returns `None` if the put is not the newest one and had a lease, or if the key has been created again since.
     pub(super) fn former_meta(&self, main: Revision, sub: u32) -> Option<Meta> {
+        self.derived_meta(main, sub, || {
+            self.replaced.newest(self.newest.older, |rev| (rev.main(), rev.sub()) <= (main, sub))
+        })
+    }
+
+    /// Implements [`Versions::former_meta`]. `find` returns the put and its position among the replaced revisions.
+    fn derived_meta(&self, main: Revision, sub: u32, find: impl FnOnce() -> Option<(Rev, usize)>) -> Option<Meta> {
         let (newest, meta) = self.newest.newest_put()?;
         if (newest.main(), newest.sub()) == (main, sub) {
             return Some(meta);
         }
-        let (rev, count) = self.replaced.newest(self.newest.older, |rev| (rev.main(), rev.sub()) <= (main, sub))?;
+        let (rev, count) = find()?;
         let later = i64::try_from(self.newest.older.len() - count + 1).ok()?;
         let meta = Meta { version: meta.version - later, lease: None, ..meta };
         let is_same_generation = meta.version > 0;

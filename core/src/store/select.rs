@@ -85,8 +85,7 @@ impl<'a> Selection<'a> {
         let Some(at) = self.at else {
             return versions.live().map(|(rev, meta)| Found { key, rev, meta: Some(meta) });
         };
-        let rev = versions.at(at)?;
-        Some(Found { key, rev, meta: versions.former_meta(rev.main(), rev.sub()) })
+        versions.with_meta_at(at).map(|(rev, meta)| Found { key, rev, meta })
     }
 
     fn passes(&self, found: &mut Found<'_>, allowance: &mut Allowance) -> bool {

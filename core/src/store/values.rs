@@ -28,14 +28,14 @@ pub(super) struct Values<'a> {
 
 /// For at least this many values, one scan is faster than point reads, unless it skips too many rows.
 const SCAN_MIN: usize = 16;
-/// If a scan skips more than this many rows per wanted row, point reads are faster. With fjall, one point read was
-/// measured to cost as much as scanning 14 rows.
-const PASSED_MAX: usize = 8;
+/// If a scan skips more than this many rows per wanted row, point reads are faster. They are in key order, so most
+/// of them find their block in fjall's cache.
+const PASSED_MAX: usize = 4;
 /// A skipped row counts as one more row per this many bytes, because it is read from disk even though it is not wanted.
 const ROW_BYTES: usize = 1024;
 /// If a scan steps over more than this many deleted rows per wanted row, point reads are faster. The backend usually has two
-/// entries for such a row: its value and its tombstone.
-const DELETED_MAX: usize = PASSED_MAX / 2;
+/// entries for such a row, its value and its tombstone, but copies neither.
+const DELETED_MAX: usize = 4;
 /// At least this many values among too many deleted rows are divided in two, because one half may be free of them.
 const DIVIDED_MIN: usize = 4 * SCAN_MIN;
 /// Finding a value in memory is faster than scanning more than this many versions of its key.
