@@ -27,8 +27,10 @@ pub struct Overrun {
     pub(super) may_fit_soon: bool,
 }
 
+/// A group of keys, and the rule that limits it.
+type Limited<'a> = (&'a Rule, Group<'a>);
 /// The growth of each limited group by one request.
-type Growths<'a> = BTreeMap<(&'a Rule, Group<'a>), Growth>;
+type Growths<'a> = BTreeMap<Limited<'a>, Growth>;
 
 /// The effect of a request on one limited group.
 struct Demand<'a> {
@@ -39,7 +41,7 @@ struct Demand<'a> {
 }
 
 pub(super) fn of_put(put: &pb::PutRequest, view: &View) -> Option<Overrun> {
-    find(Meter { view, bytes_max: put_bytes_max(put) }.put(put), view)
+    find(Meter::of(&[put], view)?.put(put), view)
 }
 
 /// Checks both branches, because the branch is chosen only when the txn is applied.
@@ -47,11 +49,13 @@ pub(super) fn of_txn(txn: &pb::TxnRequest, view: &View) -> Option<Overrun> {
     if view.quotas().all().is_empty() {
         return None;
     }
-    find(Meter { view, bytes_max: txn_bytes_max(txn) }.txn(txn).into_iter(), view)
+    let mut puts = Vec::new();
+    collect_puts(txn, &mut puts);
+    find(Meter::of(&puts, view)?.txn(txn).into_iter(), view)
 }
 
 /// Returns an overrun by `growths`, and prefers one that waiting cannot end.
-fn find<'a>(growths: impl Iterator<Item = ((&'a Rule, Group<'a>), Growth)>, view: &View) -> Option<Overrun> {
+fn find<'a>(growths: impl Iterator<Item = (Limited<'a>, Growth)>, view: &View) -> Option<Overrun> {
     let demands = growths.map(|((rule, group), growth)| Demand { rule, group, size: view.size_of(group), growth });
     let demand = demands.filter(Demand::is_too_large).min_by_key(Demand::may_fit_soon)?;
     Some(Overrun { status: demand.refusal(), may_fit_soon: demand.may_fit_soon() })
@@ -62,37 +66,56 @@ fn put_bytes_max(put: &pb::PutRequest) -> u64 {
     if put.ignore_value { u64::MAX } else { put.cost() }
 }
 
-fn txn_bytes_max(txn: &pb::TxnRequest) -> u64 {
-    let bytes_max = |op: &pb::RequestOp| match &op.request {
-        Some(Request::RequestPut(put)) => put_bytes_max(put),
-        Some(Request::RequestTxn(txn)) => txn_bytes_max(txn),
-        _ => 0,
-    };
-    txn.success.iter().chain(&txn.failure).map(bytes_max).fold(0, u64::saturating_add)
+fn collect_puts<'a>(txn: &'a pb::TxnRequest, puts: &mut Vec<&'a pb::PutRequest>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(Request::RequestPut(put)) => puts.push(put),
+            Some(Request::RequestTxn(txn)) => collect_puts(txn, puts),
+            _ => {}
+        }
+    }
+}
+
+fn groups_of<'a>(put: &'a pb::PutRequest, view: &'a View) -> impl Iterator<Item = Limited<'a>> {
+    view.quotas().matching(&put.key).map(|rule| (rule, rule.scope.group_of(&put.key)))
 }
 
 /// Measures the growth by one request. It skips the groups that clearly have room, so most writes need no exact lookup.
-#[derive(Clone, Copy)]
 struct Meter<'a> {
     view: &'a View,
     /// An upper bound for the growth by the whole request.
     bytes_max: u64,
+    /// The groups that may lack room, each with an upper bound for its growth.
+    tight: BTreeMap<Limited<'a>, u64>,
 }
 
 impl<'a> Meter<'a> {
-    fn put(self, put: &'a pb::PutRequest) -> impl Iterator<Item = ((&'a Rule, Group<'a>), Growth)> {
-        let Self { view, bytes_max } = self;
-        let may_be_full = move |(rule, group): &(&Rule, Group<'_>)| {
-            rule.limit_bytes.checked_sub(bytes_max).is_none_or(|bytes| !view.is_well_within(*group, bytes))
-        };
+    /// Returns the meter for a request with these `puts`, unless all its groups clearly have room.
+    fn of(puts: &[&'a pb::PutRequest], view: &'a View) -> Option<Self> {
+        let mut tight = BTreeMap::<Limited<'a>, u64>::new();
+        for put in puts {
+            for limited in groups_of(put, view) {
+                let bytes_max = tight.entry(limited).or_default();
+                *bytes_max = bytes_max.saturating_add(put_bytes_max(put));
+            }
+        }
+        tight.retain(|(rule, group), bytes_max| {
+            rule.limit_bytes.checked_sub(*bytes_max).is_none_or(|bytes| !view.is_well_within(*group, bytes))
+        });
+        let bytes_max = || puts.iter().copied().map(put_bytes_max).fold(0, u64::saturating_add);
+        (!tight.is_empty()).then(|| Self { view, bytes_max: bytes_max(), tight })
+    }
+
+    fn put(&self, put: &'a pb::PutRequest) -> impl Iterator<Item = (Limited<'a>, Growth)> {
+        let view = self.view;
         let growth = LazyCell::new(|| view.growth_by_put(&put.key, (!put.ignore_value).then_some(put.value.len())));
-        let groups = view.quotas().matching(&put.key).map(|rule| (rule, rule.scope.group_of(&put.key)));
-        let is_limited = move |(rule, group): &(&Rule, Group<'_>)| !self.is_exempt(put, rule, *group);
-        groups.filter(may_be_full).filter(is_limited).map(move |limited| (limited, *growth))
+        let may_be_full = |limited: &Limited<'a>| self.tight.contains_key(limited);
+        let is_limited = move |(rule, group): &Limited<'a>| !self.is_exempt(put, rule, *group);
+        groups_of(put, view).filter(may_be_full).filter(is_limited).map(move |limited| (limited, *growth))
     }
 
     /// Returns whether `put` begins a compaction by Kubernetes, which a full quota needs, and there is room left for it.
-    fn is_exempt(self, put: &pb::PutRequest, rule: &Rule, group: Group<'_>) -> bool {
+    fn is_exempt(&self, put: &pb::PutRequest, rule: &Rule, group: Group<'_>) -> bool {
         let Some(namespace) = put.key.strip_suffix(compaction_record::KEY.as_bytes()) else { return false };
         if put.ignore_value || put.value.len() > compaction_record::VALUE_BYTES_MAX {
             return false;
@@ -108,13 +131,13 @@ impl<'a> Meter<'a> {
             <= limit_bytes.saturating_add(compaction_record::ROOM_BYTES)
     }
 
-    fn txn(self, txn: &'a pb::TxnRequest) -> Growths<'a> {
+    fn txn(&self, txn: &'a pb::TxnRequest) -> Growths<'a> {
         let mut growths = self.branch(&txn.success);
         merge(&mut growths, self.branch(&txn.failure), u64::max);
         growths
     }
 
-    fn branch(self, ops: &'a [pb::RequestOp]) -> Growths<'a> {
+    fn branch(&self, ops: &'a [pb::RequestOp]) -> Growths<'a> {
         let mut growths = Growths::new();
         for request in ops.iter().filter_map(|op| op.request.as_ref()) {
             match request {
