@@ -2,15 +2,14 @@
 # Runs a real kube-apiserver on three members with TLS, and kills the leader with SIGKILL while it creates 600 objects.
 # Every request must succeed, and a list and a watch must show every object.
 #   QUORATE_BIN: the server to test (default: a release build)
+#   QUORATE_KUBERNETES: a directory with kube-apiserver
 #   KUBERNETES_VERSION: a version from conda-forge. By default, Go builds the newest API server in about ten minutes.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
 if [ "${1:-}" != --inside ]; then
-  need namespaces curl openssl
-  if [ -n "${KUBERNETES_VERSION:-}" ]; then need kubernetes; else need newest-kube-apiserver; fi
-  need quorate
+  need namespaces curl openssl kube-apiserver quorate
   exec "${isolated[@]}" ci/apps/kubernetes.sh --inside
 fi
 

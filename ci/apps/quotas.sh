@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-need namespaces kubernetes openssl quorate quoratectl
+need namespaces kubernetes kube-apiserver openssl quorate quoratectl
 
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT

@@ -14,8 +14,7 @@ set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-need namespaces kubernetes openssl quorate quoratectl
-[ -n "${QUORATE_KUBERNETES:-}${KUBERNETES_VERSION:-}" ] || need newest-kube-apiserver newest-kube-controller-manager
+need namespaces kubernetes kube-apiserver kube-controller-manager openssl quorate quoratectl
 
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT

@@ -11,7 +11,7 @@ samples=
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-need namespaces kubernetes openssl pyyaml quorate quoratectl
+need namespaces kubernetes kube-apiserver openssl pyyaml quorate quoratectl
 server=$QUORATE_BIN
 case ${1:-} in
   '' | --samples) ;;

@@ -62,10 +62,7 @@ need() {
         from_go ci/etcd/3.7 test -c -o "$target/etcd-suites/robustness.test" ./robustness
         ;;
       kubernetes) kubernetes "${KUBERNETES_VERSION:-1.34.3}" ;;
-      newest-kube-apiserver | newest-kube-controller-manager)
-        from_go ci/apps/kubernetes build -o "$target/kubernetes/" "k8s.io/kubernetes/cmd/${name#newest-}"
-        PATH=$target/kubernetes:$PATH
-        ;;
+      kube-apiserver | kube-controller-manager) kubernetes_server "$name" ;;
       helm) from_conda "kubernetes-helm=${HELM_VERSION:-4.2.0}" ;;
       llvm-tools)
         # Only the tools of rustc's own LLVM version can read its coverage profiles. rustup may have installed them.
@@ -193,6 +190,18 @@ kubernetes() {
     PATH=$(realpath "$QUORATE_KUBERNETES"):$PATH
   else
     from_conda "kubernetes-server=$1" "kubernetes-client=$1"
+  fi
+}
+
+# kubernetes_server PROGRAM: adds a server of Kubernetes to PATH. conda-forge lacks the newest release, so Go builds the
+# version in ci/apps/kubernetes/go.mod, unless QUORATE_KUBERNETES or KUBERNETES_VERSION selects another one. A script that
+# also needs `kubernetes`, for kubectl, must name that first.
+kubernetes_server() {
+  if [ -n "${QUORATE_KUBERNETES:-}${KUBERNETES_VERSION:-}" ]; then
+    need kubernetes
+  else
+    from_go ci/apps/kubernetes build -o "$target/kubernetes/" "k8s.io/kubernetes/cmd/$1"
+    PATH=$target/kubernetes:$PATH
   fi
 }
 

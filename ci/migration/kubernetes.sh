@@ -4,15 +4,16 @@
 #   ci/migration/kubernetes.sh [VERSION...]   the versions of etcd to migrate from; the default is 3.5 3.6 3.7
 # Variables:
 #   QUORATE_BIN             the server to test; otherwise a release build
-#   QUORATE_KUBERNETES      a directory with kube-apiserver; otherwise micromamba installs it
-#   KUBERNETES_VERSION      the version that micromamba installs from conda-forge
+#   QUORATE_KUBERNETES      a directory with kube-apiserver
+#   KUBERNETES_VERSION      the version that micromamba installs from conda-forge. Without either variable, this script
+#                           builds the newest API server with Go, which takes about ten minutes.
 #   QUORATE_ETCD_VERSIONS   a directory with prebuilt etcd programs; see ci/lib/etcd.sh
 # All servers run in private namespaces, so they stop when the script does. The scenario is in ci/migration/kubernetes.py.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../.."
 . ci/lib/needs.sh
 
-need namespaces kubernetes openssl quorate
+need namespaces kube-apiserver openssl quorate
 [ $# -gt 0 ] || set -- 3.5 3.6 3.7
 
 tmp=$(mktemp -d)
