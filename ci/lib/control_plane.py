@@ -8,12 +8,13 @@ import http.client
 import json
 import os
 import re
+import shutil
 import ssl
 import subprocess
 import sys
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -76,6 +77,19 @@ def start_members(members: Sequence[Server], program: str) -> None:
     form_cluster(members)
     for member in members:
         member.run(program)
+
+
+@contextlib.contextmanager
+def new_cluster(program: str, size: int, flags: str = "") -> Iterator[list[Server]]:
+    """Starts healthy members without data. Afterwards, it stops them and deletes their data, but keeps their logs."""
+    members = [Server(number, flags) for number in range(size)]
+    start_members(members, program)
+    for member in members:
+        member.wait_healthy()
+    yield members
+    for member in members:
+        member.kill()
+        shutil.rmtree(member.data)
 
 
 def start_api_server(members: Sequence[Server], *more_flags: str) -> subprocess.Popen[bytes]:

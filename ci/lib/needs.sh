@@ -63,6 +63,7 @@ need() {
         ;;
       kubernetes) kubernetes "${KUBERNETES_VERSION:-1.34.3}" ;;
       kube-apiserver | kube-controller-manager) kubernetes_server "$name" ;;
+      kubernetes-model) from_go ci/apps/kubernetes test -c -vet=off -o "$target/kubernetes/model.test" ./model ;;
       helm) from_conda "kubernetes-helm=${HELM_VERSION:-4.2.0}" ;;
       llvm-tools)
         # Only the tools of rustc's own LLVM version can read its coverage profiles. rustup may have installed them.

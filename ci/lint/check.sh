@@ -45,7 +45,7 @@ document --workspace --features quorate-sim/grpc
 step "scripts"
 ci/lint/scripts.sh
 ci/console/run.sh lint
-for module in node/tls/testdata/reference jepsen/clients/go ci/apps/libraries ci/etcd/3.7; do
+for module in node/tls/testdata/reference jepsen/clients/go ci/apps/kubernetes ci/apps/libraries ci/etcd/3.7; do
   [ -z "$(gofmt -l $module)" ] || { echo "$module is not formatted: run gofmt"; exit 1; }
 done
 from_go node/tls/testdata/reference vet .

@@ -2,7 +2,15 @@ module quorate/kubernetes
 
 go 1.27.0
 
-require k8s.io/kubernetes v1.38.0
+require (
+	github.com/anishathalye/porcupine v1.3.1
+	github.com/stretchr/testify v1.12.1
+	go.etcd.io/etcd/client/pkg/v3 v3.7.3
+	go.etcd.io/etcd/client/v3 v3.7.3
+	k8s.io/apimachinery v0.38.0
+	k8s.io/apiserver v0.38.0
+	k8s.io/kubernetes v1.38.0
+)
 
 require (
 	cel.dev/cel-go v0.33.4 // indirect
@@ -75,8 +83,6 @@ require (
 	github.com/spf13/pflag v1.0.10 // indirect
 	github.com/x448/float16 v0.8.4 // indirect
 	go.etcd.io/etcd/api/v3 v3.7.3 // indirect
-	go.etcd.io/etcd/client/pkg/v3 v3.7.3 // indirect
-	go.etcd.io/etcd/client/v3 v3.7.3 // indirect
 	go.opentelemetry.io/auto/sdk v1.2.2 // indirect
 	go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc v0.73.0 // indirect
 	go.opentelemetry.io/contrib/instrumentation/net/http/otelhttp v0.73.0 // indirect
@@ -112,8 +118,6 @@ require (
 	k8s.io/api v0.38.0 // indirect
 	k8s.io/apiextensions-api v0.38.0 // indirect
 	k8s.io/apiextensions-apiserver v0.0.0 // indirect
-	k8s.io/apimachinery v0.38.0 // indirect
-	k8s.io/apiserver v0.38.0 // indirect
 	k8s.io/client-go v0.38.0 // indirect
 	k8s.io/cloud-provider v0.38.0 // indirect
 	k8s.io/cluster-bootstrap v0.0.0 // indirect
