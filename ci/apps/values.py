@@ -72,7 +72,8 @@ def compare_all() -> set[str]:
         for stored in yaml.load_all(text, yaml.CSafeLoader):
             version, kind, metadata = stored["apiVersion"], stored["kind"], stored["metadata"]
             root = f"/apis/{version}" if "/" in version else f"/api/{version}"
-            if kind not in plurals(root):
+            # The API server records its own address in an Endpoints object without a name, which it does not serve.
+            if kind not in plurals(root) or "name" not in metadata:
                 continue
             namespace = f"/namespaces/{metadata['namespace']}" if "namespace" in metadata else ""
             served = json.load(send(connection, f"{root}{namespace}/{plurals(root)[kind]}/{metadata['name']}"))
