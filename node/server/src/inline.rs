@@ -2,12 +2,13 @@
 //!
 //! At an ordinary load, every thread sleeps between two messages. Waking one then costs more than sending the message, and
 //! tokio usually wakes a second one to look for further work. A task that is wrapped by [`task`] may therefore be polled
-//! *inline*, by a thread that has woken it inside [`run`]. A thread that has woken many tasks, or that has much other
-//! work, leaves them to the runtime, so a heavy load still uses all cores.
+//! *inline*, by a thread that has woken it inside [`run`]. Many tasks, large messages and a busy applier's tasks are left to
+//! the runtime, so a heavy load still uses all cores.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
@@ -18,6 +19,8 @@ use quorate_system::task::Boxed;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
+/// A larger message should be [left to the runtime](leave_to_runtime), which sends it in parallel with the caller's next work.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// If more tasks than this wait for one thread, they all go to the runtime.
 const WOKEN_MAX: usize = 8;
 /// A thread polls no further task once it has been in [`run`] for this long.
@@ -111,7 +114,11 @@ impl Shared {
 
         let waker = Waker::from(Arc::clone(self));
         let mut future = lock(&self.future);
-        future.take_if(|future| future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
+        future.take_if(|future| {
+            // A proxy survives a panic, which must end only the task that has caused it.
+            let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut Context::from_waker(&waker))));
+            !matches!(polled, Ok(Poll::Pending))
+        });
         let has_ended = future.is_none();
         drop(future);
 
@@ -162,8 +169,7 @@ impl Future for Task {
 impl Drop for Task {
     /// Waits for a poll on another thread, so that none outlasts the runtime.
     fn drop(&mut self) {
-        // The lock is poisoned if the future has panicked.
-        let future = self.0.future.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+        let future = lock(&self.0.future).take();
         drop(future);
     }
 }

@@ -58,9 +58,6 @@ fn queue_bytes_max() -> usize {
     quorate_system::memory::Memory::of_process().scale(64_usize << 20).max(BYTES_MIN)
 }
 
-/// A larger batch is sent by a network thread, in parallel with the log's write and with the batches for other peers.
-const INLINE_BYTES_MAX: usize = 64 << 10;
-
 /// The size limit of a stream message. One frame may contain a request of the maximum size, and be packed with others.
 const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_BYTES_MAX + (256 << 20);
 
@@ -171,7 +168,7 @@ impl Lane {
         if waiting > KEEP_ALIVE_BYTES && waiting + bytes > queue_bytes_max() {
             return false;
         }
-        if bytes > INLINE_BYTES_MAX {
+        if bytes > inline::MESSAGE_BYTES_MAX {
             inline::leave_to_runtime();
         }
         queue.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);

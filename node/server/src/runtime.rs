@@ -48,7 +48,6 @@ use quorate_member::wal::Wal;
 use quorate_storage::fjall::{FjallBackends, FjallSnapshot};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::inline;
 use crate::listener::{after_neighbours, has_neighbours};
 use crate::timeouts::DiskTimeout;
 
@@ -266,7 +265,7 @@ impl Member {
             }),
             spawn("quorate-apply", {
                 let shared = Arc::clone(&shared);
-                move || run_applier(&shared)
+                move || shared.applier.run(|items| shared.driver.send(items.drain(..)))
             }),
             spawn("quorate-watch", {
                 let shared = Arc::clone(&shared);
@@ -690,16 +689,6 @@ fn since(epoch: std::time::Instant, now: std::time::Instant) -> Instant {
 
 fn deadline(epoch: std::time::Instant, at: Instant) -> Option<std::time::Instant> {
     (at != Instant::FAR).then(|| epoch + Duration::from_nanos(at.0))
-}
-
-fn run_applier(shared: &Shared) {
-    shared.applier.run(|items| {
-        shared.driver.send(items.drain(..));
-        // Sending a batch's replies and events can take as long as applying the next one.
-        if shared.applier.has_items() {
-            inline::leave_to_runtime();
-        }
-    });
 }
 
 fn run_history(shared: &Shared, history: &Queue<HistoryRead<FjallSnapshot>>) {

@@ -131,7 +131,7 @@ impl Plan {
     /// Adds a step for each key with `prefix` for which `choose` returns an action. Returns the keys to be deleted.
     ///
     /// An atomic change then fails if any key with the prefix is written after `revision`, so that two deployments cannot
-    /// mix. That excludes the keys that have a lease, because their clients write them at any time.
+    /// mix. That excludes the keys that already have a lease, because their clients write them at any time.
     pub(super) async fn prune(
         &mut self,
         prefix: &[u8],

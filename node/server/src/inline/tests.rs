@@ -60,10 +60,12 @@ fn the_runtime_polls_the_tasks_if_they_are_many_or_the_thread_is_busy() {
 #[test]
 fn an_aborted_task_drops_its_future() {
     let (held, dropped) = oneshot::channel::<()>();
+    // The channel keeps the task's waker, and with it the future.
+    let (_sender, never) = oneshot::channel::<()>();
     runtime().block_on(async {
         let task = spawn(async {
             let _held = held;
-            std::future::pending().await
+            never.await.unwrap();
         });
         tokio::task::yield_now().await;
         task.abort();
@@ -71,8 +73,36 @@ fn an_aborted_task_drops_its_future() {
     });
 }
 
+#[tokio::test]
+async fn a_task_that_is_woken_during_its_poll_is_polled_again() {
+    let mut is_first = true;
+    let task = spawn(std::future::poll_fn(move |context| {
+        if !std::mem::take(&mut is_first) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }));
+    tokio::time::timeout(TIMEOUT, task).await.expect("the task ends").unwrap();
+}
+
+#[tokio::test]
+async fn a_panic_does_not_end_the_task_that_polls() {
+    let (wake, woken) = oneshot::channel();
+    let panicking = spawn(async { woken.await.expect("this is the planned panic") });
+    tokio::task::yield_now().await;
+    let (finish, finished) = oneshot::channel();
+    let waking = spawn(async {
+        drop::<oneshot::Sender<()>>(wake);
+        finished.await.unwrap()
+    });
+    tokio::time::timeout(TIMEOUT, panicking).await.expect("the task ends").unwrap();
+    finish.send(()).expect("the other task still waits");
+    tokio::time::timeout(TIMEOUT, waking).await.expect("the other task ends").unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn no_wake_up_is_lost_between_threads() {
+async fn several_threads_share_a_task() {
     const THREADS: usize = 3;
     const ROUNDS: usize = 5_000;
     let (requests, mut received) = mpsc::unbounded_channel::<std::sync::mpsc::Sender<()>>();

@@ -20,6 +20,7 @@ use quorate_member::memory::Hold;
 use tokio::task::coop::unconstrained;
 
 use super::wakeup::Wakeup;
+use crate::inline;
 
 /// How many times a connection and its calls are polled before they yield to other tasks.
 const ROUNDS_MAX: usize = 4;
@@ -114,6 +115,7 @@ impl Streams {
                     waker.wake_by_ref();
                 }
                 if IS_TURN_OVER.get() || new_calls == NEW_CALLS_MAX {
+                    inline::leave_to_runtime();
                     // Unlike a plain wake-up, this makes the runtime poll the sockets before it resumes the task.
                     let _ = pin!(tokio::task::yield_now()).poll(task);
                     return Poll::Pending;

@@ -19,6 +19,7 @@ use tracing::{info, warn};
 use super::queue::Queue;
 use super::worker::{DriverItem, Worker};
 use super::{Observer, deadline, since, spawn};
+use crate::inline;
 
 /// The state that the applier shares with readers, watchers and callers waiting for a background job.
 pub(super) struct ReadSide {
@@ -149,6 +150,9 @@ impl Worker for ApplyWorker {
     }
 
     fn publish(&mut self, output: &mut Vec<DriverItem>) {
+        if !self.inputs.is_empty() {
+            inline::leave_to_runtime();
+        }
         let Self { applier, read_side, effects, retired, .. } = self;
         *read_side.watchers.lock().expect("no holder panics") = applier.watchers();
         for applied in effects.outputs() {
@@ -170,6 +174,9 @@ impl Worker for ApplyWorker {
                     read_side.disk_bytes.store(applier.database_bytes(), Ordering::Relaxed);
                 }
                 Output::Respond(stream, response) => {
+                    if response.bytes() > inline::MESSAGE_BYTES_MAX as u64 {
+                        inline::leave_to_runtime();
+                    }
                     // Network threads take this lock, so it is not held across responses.
                     let sender = read_side.streams.lock().expect("no holder panics").get(&stream).cloned();
                     if let Some(sender) = sender {
@@ -217,6 +224,10 @@ impl Worker for ApplyWorker {
                 }
             }));
         }
+    }
+
+    fn wakes_clients(&self) -> bool {
+        true
     }
 
     fn deadline(&self) -> Option<Instant> {

@@ -28,6 +28,11 @@ pub(super) trait Worker: Send {
     /// Makes the results of the last turn visible, before its output is delivered. It must not block.
     fn publish(&mut self, _output: &mut Self::Output) {}
 
+    /// Whether a turn usually wakes clients' connections. Serving those can take as long as the next turn.
+    fn wakes_clients(&self) -> bool {
+        false
+    }
+
     /// Returns the latest time for the next turn, even if no item arrives.
     fn deadline(&self) -> Option<Instant>;
 

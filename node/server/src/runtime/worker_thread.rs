@@ -25,11 +25,6 @@ impl<T: Send> WorkerThread<T> {
         self.queue.send(item);
     }
 
-    /// Returns whether items wait for the thread.
-    pub(super) fn has_items(&self) -> bool {
-        !self.queue.is_empty()
-    }
-
     /// The thread's loop, until the queue is closed and empty. `deliver` brings the output of each turn to the driver.
     pub(super) fn run(&self, deliver: impl Fn(&mut Vec<DriverItem>)) {
         let mut worker = self.worker.lock().expect("no holder panics");
@@ -42,6 +37,9 @@ impl<T: Send> WorkerThread<T> {
                 if !output.is_empty() {
                     deliver(&mut output);
                     output.clear();
+                }
+                if worker.wakes_clients() && !self.queue.is_empty() {
+                    inline::leave_to_runtime();
                 }
             });
             worker.clean_up();
