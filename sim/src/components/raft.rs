@@ -21,6 +21,10 @@ pub(super) const TESTS: &[Test] = tests! {
     "raft/late-member" => Plain(|rng| repeat(15, strangers::late_member, rng)),
     /// An empty member asks again if a peer's disk changes.
     "raft/new-cluster" => Plain(|rng| repeat(3, strangers::new_cluster, rng)),
+    /// An empty member that hears a leader, but gets no answers, gives up its bootstrap.
+    "raft/left-behind": policy => Plain(strangers::left_behind),
+    /// A member that has started with a majority answers the missing member only after an election.
+    "raft/missing-member" => Plain(strangers::missing_member),
     /// The only initial member listens for peers again if its process was suspended.
     "raft/lone-member" => Plain(listening::suspended),
     /// An empty or restored member starts, waits or recovers as a model predicts.

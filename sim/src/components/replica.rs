@@ -7,6 +7,7 @@ mod bottleneck;
 mod causes;
 mod compaction;
 mod eviction;
+mod handovers;
 mod health;
 mod leases;
 mod margin;
@@ -50,6 +51,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/interrupted-compaction" => Plain(compaction::interruptions),
     /// Without a retention, history gives way after a minute, and only as much as the quota needs.
     "protocol/giving-way" => Plain(compaction::giving_way),
+    /// History does not give way during a follower's retention, a CORRUPT alarm or a transfer.
+    "protocol/kept-history" => Plain(compaction::obstacles),
     /// Without room, small writes get a limited part of the margin, and leave enough of it to record a compaction.
     "protocol/small-writes": policy => Plain(margin::small_writes),
     /// Full disks of a learner and of a minority of the voters make no put fail.
@@ -76,6 +79,10 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/slow-restore": policy => Plain(snapshots::slow_restore),
     /// A snapshot fills the window that its follower offers, and survives lost and reordered chunks.
     "protocol/snapshot-window" => Plain(snapshots::window),
+    /// A long snapshot has no more chunks in flight than its follower can reorder.
+    "protocol/widest-window" => Plain(snapshots::widest_window),
+    /// A follower abandons a snapshot if it catches up through the log while it writes the last chunk.
+    "protocol/overtaken-snapshot" => Plain(snapshots::overtaken),
     /// Keep-alives race with expiries, checkpoints, a slow applier and changes of the leader.
     "protocol/keep-alive" => Plain(leases::run),
     /// Defective members are excluded one at a time, once each, and only while the others form a quorum.
@@ -100,6 +107,8 @@ pub(super) const TESTS: &[Test] = tests! {
     "protocol/sick-favourite": policy => Plain(priority::health),
     /// An offer to lead that arrives after its leader has been replaced causes no handover.
     "protocol/late-volunteer": policy => Plain(priority::late_volunteer),
+    /// A leader that cannot commit repeats a failed handover, and hands over again in a later term.
+    "protocol/stuck-commit": policy => Plain(handovers::stuck_commit),
     /// A burst of puts or reads is batched.
     "protocol/burst": policy => Plain(offers::burst),
     /// Reads work while syncs hang, also after the holder of an offer has died.

@@ -122,13 +122,53 @@ pub(super) fn late_member(rng: &mut Rng) -> Outcome {
     Ok(())
 }
 
-/// An empty member asks again if a peer's disk changes. It is silent while it writes its decision, and campaigns early.
-pub(super) fn new_cluster(rng: &mut Rng) -> Outcome {
+/// Starts the first of three initial members on an empty disk.
+fn start_empty(rng: &mut Rng) -> Solo {
     let mut log = log(voters([0]), 0, 0);
     log.config.voters.extend([1, 2].map(|it| (id(it), UNKNOWN_INCARNATION)));
     log.identity.recovery_state = Bootstrapping;
-    let (mut solo, latest) = (Solo::start(settings(rng), log), one_of(rng, &[1, 9]));
-    let agreement = |from, to| reply(from, to, Bootstrapping, UNKNOWN_INCARNATION, false);
+    Solo::start(settings(rng), log)
+}
+
+/// Returns the reply of an empty member to a query of disk `to`.
+fn agreement(from: usize, to: usize) -> Message {
+    reply(from, to, Bootstrapping, UNKNOWN_INCARNATION, false)
+}
+
+/// An empty member that hears a leader, but gets no answers, gives up its bootstrap after ten election timeouts.
+pub(super) fn left_behind(rng: &mut Rng) -> Outcome {
+    let mut solo = start_empty(rng);
+    for timeouts in 0..=10_u32 {
+        solo.now = Instant(0) + timeouts * TIMEOUT;
+        solo.receive(1, message(1, 1, heartbeat(0)));
+        let expected = if timeouts < 10 { Bootstrapping } else { Recovering };
+        same!("the state after {timeouts} election timeouts", solo.status().recovery_state, expected);
+    }
+    Ok(())
+}
+
+/// A member that has started with a majority answers the missing member only after an election, because another member's majority
+/// may still need that member.
+pub(super) fn missing_member(rng: &mut Rng) -> Outcome {
+    let mut solo = start_empty(rng);
+    solo.begin_with_majority();
+    solo.receive(1, agreement(1, 0));
+    solo.now = solo.now + 3 * TIMEOUT;
+    solo.receive(1, agreement(1, 0));
+    same!("the state after the wait for the missing member", solo.status().recovery_state, Normal);
+    let is_answered = |solo: &mut Solo| {
+        solo.receive(2, Message { is_normal: false, ..message(2, 0, Body::BootstrapQuery) });
+        solo.sent(2).iter().any(|it| matches!(it, Body::BootstrapReply { .. }))
+    };
+    require!(!is_answered(&mut solo), "the missing member gets an answer before the first election");
+    solo.receive(1, message(1, 1, heartbeat(0)));
+    require!(is_answered(&mut solo), "the missing member gets no answer after the first election");
+    Ok(())
+}
+
+/// An empty member asks again if a peer's disk changes. It is silent while it writes its decision, and campaigns early.
+pub(super) fn new_cluster(rng: &mut Rng) -> Outcome {
+    let (mut solo, latest) = (start_empty(rng), one_of(rng, &[1, 9]));
     solo.receive(1, agreement(1, 0));
     // None of these inputs shows whether the cluster exists.
     solo.receive(2, agreement(2, 8));

@@ -2,15 +2,23 @@
 
 use std::time::Duration;
 
-use quorate_core::Instant;
+use quorate_core::command::Command;
+use quorate_core::overrides::{self, Change, Retention};
 use quorate_core::replica::AutoCompaction;
+use quorate_core::replica::io::{Output, Request};
+use quorate_core::request::{Alarm, AlarmKind};
 use quorate_core::rng::Rng;
+use quorate_core::{Instant, NodeId};
 
-use super::steps::{ONE, TWO, put};
+use super::steps::{ONE, THREE, TWO, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::SECOND;
-use crate::components::in_memory::replica::Cluster;
+use crate::components::in_memory::replica::{Cluster, Filter, TRANSFERS};
 use crate::plan::draw::one_of;
+
+const QUOTA_BYTES: u64 = 100_000;
+const PLANS: Filter = |it| matches!(it, Output::PlanCompaction { .. });
+const DISCARDS: Filter = |it| matches!(it, Output::Discarding(_));
 
 /// Compaction retains the configured history, and at most one interval more. It appends nothing once the store is idle.
 pub(super) fn retention(rng: &mut Rng) -> Outcome {
@@ -67,7 +75,6 @@ pub(super) fn interruptions(rng: &mut Rng) -> Outcome {
 
 /// Without a retention, history gives way after a minute, and only as much as the quota needs.
 pub(super) fn giving_way(rng: &mut Rng) -> Outcome {
-    const QUOTA_BYTES: u64 = 100_000;
     const LARGE_BYTES: u64 = 5_000;
     let mut cluster = Cluster::elect(one_of(rng, &[1, 3]), SECOND, rng, |_, it| it.quota_bytes = Some(QUOTA_BYTES));
     // Most revisions are small, so a count of revisions would be a poor measure.
@@ -83,5 +90,35 @@ pub(super) fn giving_way(rng: &mut Rng) -> Outcome {
         bytes.abs_diff(comfortable_bytes) <= LARGE_BYTES,
         "{bytes} bytes of the quota {QUOTA_BYTES} remain in use"
     );
+    Ok(())
+}
+
+/// History does not give way during a follower's retention, a CORRUPT alarm or a transfer, even if the compaction is already planned.
+pub(super) fn obstacles(rng: &mut Rng) -> Outcome {
+    let mut cluster = Cluster::elect(3, SECOND, rng, |member, it| {
+        it.quota_bytes = Some(QUOTA_BYTES);
+        it.auto_compaction = (member == THREE).then_some(AutoCompaction::Periodic(3_600 * SECOND));
+    });
+    cluster[ONE].holds = PLANS;
+    cluster.submit_puts(18, 4_900);
+    cluster.run(65 * SECOND);
+    same!("the plans despite a follower's retention", cluster[ONE].count(PLANS), 0);
+
+    let change = overrides::Command { quota: Change::Keep, retention: Change::Set(Retention::WhileRoom) };
+    cluster.request(ONE, Request::Command(change.into()));
+    cluster.wait_for("a plan after the retention is overridden", |cluster| !cluster[ONE].held.is_empty())?;
+    let alarm = Alarm { kind: AlarmKind::Corrupt, member: NodeId(0) };
+    cluster.submit(ONE, Command::RaiseAlarm(alarm));
+    cluster.release(ONE);
+    same!("the compactions during a CORRUPT alarm", cluster[ONE].count(DISCARDS), 0);
+
+    cluster.submit(ONE, Command::ClearAlarm(alarm));
+    cluster.wait_for("a plan after the alarm", |cluster| !cluster[ONE].held.is_empty())?;
+    cluster[ONE].loses = TRANSFERS;
+    cluster.request(ONE, Request::Transfer(TWO));
+    cluster.resume(ONE);
+    same!("the compactions during a transfer", cluster[ONE].count(DISCARDS), 0);
+    cluster.run(5 * SECOND);
+    suspect_unless!(cluster[ONE].store.view().compacted().0 > 0, "no history gives way after a failed transfer");
     Ok(())
 }

@@ -3,14 +3,15 @@
 use quorate_core::command::Command;
 use quorate_core::entry::BASELINE;
 use quorate_core::error::Error;
+use quorate_core::operation::Operation;
 use quorate_core::raft::Body;
-use quorate_core::replica::PeerMessage;
 use quorate_core::replica::io::{Input, Output, Request};
-use quorate_core::request::{Member, MemberChange};
+use quorate_core::replica::{Config, PeerMessage};
+use quorate_core::request::{Alarm, AlarmKind, Member, MemberChange};
 use quorate_core::rng::Rng;
 use quorate_core::{FeatureLevel, Instant, NodeId, v2};
 
-use super::steps::{NANO, ONE, THREE, TWO, any_member, put};
+use super::steps::{NANO, ONE, THREE, TWO, any_member, config, put};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::{MILLI, SECOND, command, record};
 use crate::components::in_memory::replica::{APPENDS, APPLIES, Cluster, HEARTBEATS, NOTHING, body};
@@ -44,10 +45,33 @@ pub(super) fn change(rng: &mut Rng) -> Outcome {
         cluster.resume(lagging);
         same!("the result of {change:?}", cluster.outcome(request), Some(expected));
     }
-    let bootstraps = cluster.commands(ONE).filter(|it| matches!(it, Command::Members(MemberChange::Bootstrap(_))));
-    same!("the proposals of initial records", bootstraps.count(), 1);
+    same!("the proposals of initial records", bootstraps(&cluster), 1);
     same!("the reports of a removal", cluster[ONE].count(|it| *it == Output::MemberRemoved(LEARNER)), 1);
-    hear_from_removed_learner(&mut cluster)
+    hear_from_removed_learner(&mut cluster)?;
+    alarm_before_records(rng)
+}
+
+/// Returns the number of committed proposals of initial records.
+fn bootstraps(cluster: &Cluster) -> usize {
+    cluster.commands(ONE).filter(|it| matches!(it, Command::Members(MemberChange::Bootstrap(_)))).count()
+}
+
+/// An alarm makes the first leader recompute its target membership while the initial records are in flight.
+fn alarm_before_records(rng: &mut Rng) -> Outcome {
+    let mut cluster =
+        Cluster::with(3, |_| Config { initial_members: (1..=3).map(record).collect(), ..config(SECOND, rng) });
+    for member in [ONE, TWO, THREE] {
+        cluster[member].holds = APPLIES;
+    }
+    cluster.wait_for("an election", |cluster| cluster.find_leader().is_some())?;
+    let leader = cluster.leader();
+    cluster.submit(leader, Command::RaiseAlarm(Alarm { kind: AlarmKind::NoSpace, member: leader }));
+    for member in [ONE, TWO, THREE] {
+        cluster.resume(member);
+    }
+    cluster.run(SECOND);
+    same!("the proposals of initial records after an early alarm", bootstraps(&cluster), 1);
+    Ok(())
 }
 
 /// A removed member is told of its removal, but its own notice gets no reply.
@@ -101,12 +125,16 @@ pub(super) fn baseline(rng: &mut Rng) -> Outcome {
     let early = cluster.request(ONE, Request::Command(write.clone().into()));
     cluster.run(4 * SECOND);
     same!("a write that has waited too long", cluster.outcome(early), Some(Err(Error::FeatureLevelTooLow)));
+    let abandoned = cluster.request(ONE, Request::Command(write.clone().into()));
+    cluster.step(ONE, Input::Abandoned(abandoned));
     let request = cluster.request(any_member(rng, 2), Request::Command(write.into()));
     same!("the level while a member is down", cluster[ONE].store.feature_level(), old_level);
     cluster.cut_off.clear();
     cluster.run(SECOND / 2);
     same!("the level once all members have reported", cluster[ONE].store.feature_level(), BASELINE);
     same!("a write that has waited for the level", cluster.outcome(request), Some(Ok(())));
+    let writes = cluster.operations(ONE).filter(|it| matches!(it, Operation::V2(_)));
+    same!("the applied writes, of which only one was still awaited", writes.count(), 1);
     Ok(())
 }
 

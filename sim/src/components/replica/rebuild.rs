@@ -56,6 +56,12 @@ impl Site {
         Ok(site)
     }
 
+    /// Returns whether members 1 and 2 would attribute an exclusion of member 3 to its lack of room.
+    fn is_exclusion_for_room(&self) -> [bool; 2] {
+        let alarm = Alarm::excluding(THREE, self.cluster[THREE].replica.raft().identity().incarnation);
+        [ONE, TWO].map(|id| self.cluster[id].replica.is_exclusion_for_room(alarm))
+    }
+
     fn measurement(&self, id: NodeId) -> Measurement {
         let store_mib = match (id, self.rebuilds) {
             (THREE, 0) => OLD_STORE_MIB,
@@ -162,6 +168,16 @@ pub(super) fn room_in_time(rng: &mut Rng) -> Outcome {
     site.run(100);
     same!("the rebuilds", site.rebuilds, 0);
     suspect_unless!(!site.cluster[THREE].replica.is_aside(), "a member that has room again stays out of service");
+    diverge_after_notice(&mut site)
+}
+
+/// Member 3 diverges while the others still have its notice. They must not take its exclusion for a lack of room.
+fn diverge_after_notice(site: &mut Site) -> Outcome {
+    suspect_unless!(site.is_exclusion_for_room() == [true; 2], "the notice of a rebuild expires early");
+    site.cluster[THREE].hash_error = 1;
+    site.cluster.submit(ONE, put(1));
+    site.cluster.run(SECOND);
+    same!("whether the exclusion of a diverged member only makes room", site.is_exclusion_for_room(), [false; 2]);
     Ok(())
 }
 
@@ -170,11 +186,9 @@ pub(super) fn damaged_after_all(rng: &mut Rng) -> Outcome {
     let mut site = Site::with_member_aside(rng)?;
     site.cluster[THREE].loses = |it| matches!(body(it), Some(Body::Damaged { .. }));
     site.run(150);
-    let alarm = Alarm::excluding(THREE, site.cluster[THREE].replica.raft().identity().incarnation);
-    let is_for_room = |site: &Site| [ONE, TWO].map(|id| site.cluster[id].replica.is_exclusion_for_room(alarm));
-    suspect_unless!(is_for_room(&site) == [true; 2], "a member without room does not announce its rebuild");
+    suspect_unless!(site.is_exclusion_for_room() == [true; 2], "a member without room does not announce its rebuild");
     site.cluster.step(THREE, Input::Damaged);
     site.run(1 + rng.below(10));
-    same!("whether the rebuild of a damaged member only makes room", is_for_room(&site), [false; 2]);
+    same!("whether the rebuild of a damaged member only makes room", site.is_exclusion_for_room(), [false; 2]);
     Ok(())
 }

@@ -2,11 +2,11 @@
 
 use quorate_core::command::Command;
 use quorate_core::replica::io::{Input, Output};
-use quorate_core::replica::{PeerMessage, SnapshotChunk, SnapshotId};
+use quorate_core::replica::{PeerMessage, SnapshotChunk, SnapshotId, TransferStage};
 use quorate_core::request::{DeleteRangeRequest, KeyRange};
 use quorate_core::rng::Rng;
 
-use super::steps::{NANO, ONE, SHORT_LOG, THREE};
+use super::steps::{NANO, ONE, SHORT_LOG, THREE, TWO};
 use crate::components::Outcome;
 use crate::components::in_memory::fixtures::SECOND;
 use crate::components::in_memory::replica::{CHUNKS, Cluster, Filter, RESTORES};
@@ -22,9 +22,12 @@ fn chunk(output: &Output) -> Option<&SnapshotChunk> {
     if let Output::Send { message: PeerMessage::Snapshot(chunk), .. } = output { Some(chunk) } else { None }
 }
 
-/// Makes [`THREE`] need a snapshot whose rows fit in one chunk, and runs until the leader holds that chunk.
 fn begin_transfer(rng: &mut Rng) -> Outcome<Cluster> {
-    let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
+    hold_only_chunk(Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG))
+}
+
+/// Makes [`THREE`] need a snapshot whose rows fit in one chunk, and runs until the leader holds that chunk.
+fn hold_only_chunk(mut cluster: Cluster) -> Outcome<Cluster> {
     cluster.leave_behind(THREE, 6, 1_000);
     cluster[ONE].holds = ROWS;
     for _ in 0..100 {
@@ -77,6 +80,27 @@ pub(super) fn full_disk(rng: &mut Rng) -> Outcome {
     same!("the snapshots during the pause", cluster[THREE].count(RESTORES), 0);
     cluster.run(30 * SECOND);
     same!("the state after the pause", cluster[THREE].store.applied(), cluster[ONE].store.applied());
+    Ok(())
+}
+
+/// A new leader with a longer log catches the follower up while the follower writes its last chunk.
+pub(super) fn overtaken(rng: &mut Rng) -> Outcome {
+    let mut cluster = hold_only_chunk(Cluster::elect(3, SECOND, rng, |member, it| {
+        if member == ONE {
+            it.raft.catchup_bytes = SHORT_LOG;
+        }
+    }))?;
+    cluster[THREE].holds = WRITES;
+    cluster.resume(ONE);
+    cluster.appoint(TWO)?;
+    cluster.wait_for("the catch-up", |cluster| cluster[THREE].store.applied() == cluster[TWO].store.applied())?;
+    cluster.resume(THREE);
+    same!("the abandoned snapshots", cluster[THREE].count(RECEIVER_ABANDONS), 1);
+    same!("the restored snapshots", cluster[THREE].count(RESTORES), 0);
+    let stage = TransferStage::Failed("this member has caught up through the log");
+    let is_reported =
+        cluster[THREE].journal.iter().any(|(_, it)| matches!(it, Output::Transfer(report) if report.stage == stage));
+    require!(is_reported, "the follower does not report why it has abandoned its snapshot");
     Ok(())
 }
 
@@ -160,10 +184,27 @@ fn outdate_snapshot(cluster: &mut Cluster) {
 
 /// The chunks per round trip double.
 pub(super) fn window(rng: &mut Rng) -> Outcome {
-    let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
     let is_lossy = rng.chance(1, 2);
-    // Each value fills a chunk.
-    cluster.leave_behind(THREE, 20, 16 << 10);
+    let rounds = transfer_in_rounds(20, is_lossy, rng)?;
+    suspect_unless!(is_lossy || rounds.len() <= 6, "the chunks per round trip are {rounds:?}");
+    Ok(())
+}
+
+/// The window stops growing at 64 chunks, because the receiver would take a later chunk for a sign of lost ones.
+pub(super) fn widest_window(rng: &mut Rng) -> Outcome {
+    let rounds = transfer_in_rounds(200, false, rng)?;
+    require!(rounds.iter().all(|chunks| *chunks <= 64), "the chunks per round trip are {rounds:?}");
+    Ok(())
+}
+
+/// Transfers a snapshot of this many `values`, and reorders the chunks of each round trip. Returns the numbers of those chunks.
+fn transfer_in_rounds(values: usize, is_lossy: bool, rng: &mut Rng) -> Outcome<Vec<usize>> {
+    /// Each value fills a chunk.
+    const VALUE_BYTES: usize = 16 << 10;
+    const MISSED_VALUES: usize = 20;
+    let mut cluster = Cluster::elect(3, SECOND, rng, |_, it| it.raft.catchup_bytes = SHORT_LOG);
+    cluster.submit_puts(values - MISSED_VALUES, VALUE_BYTES);
+    cluster.leave_behind(THREE, MISSED_VALUES, VALUE_BYTES);
     cluster[ONE].holds = ROWS;
     cluster.wait_for("a snapshot", |cluster| !cluster[ONE].held.is_empty())?;
     let mut rounds = Vec::new();
@@ -179,8 +220,7 @@ pub(super) fn window(rng: &mut Rng) -> Outcome {
             }
         }
     }
-    suspect_unless!(is_lossy || rounds.len() <= 6, "the chunks per round trip are {rounds:?}");
     same!("the transfers", cluster[ONE].count(SENDER_ENDS), 1);
     same!("the restored state", cluster[THREE].store.hash(), cluster[ONE].store.hash());
-    Ok(())
+    Ok(rounds)
 }

@@ -144,16 +144,21 @@ impl Cluster {
 
     /// Returns the v3 commands that a member has handed to its applier.
     pub(super) fn commands(&self, at: NodeId) -> impl Iterator<Item = Command> {
+        self.operations(at).filter_map(|operation| match operation {
+            Operation::V3(command) => Some(command),
+            _ => None,
+        })
+    }
+
+    /// Returns the operations that a member has handed to its applier.
+    pub(super) fn operations(&self, at: NodeId) -> impl Iterator<Item = Operation> {
         let entries = self[at].journal.iter().flat_map(|(_, output)| match output {
             Output::Apply { entries } => entries.as_slice(),
             _ => &[],
         });
         entries.filter_map(|entry| {
             let Payload::Command(bytes) = &entry.payload else { return None };
-            match codec::decode::<Proposal>(bytes.0.clone()).ok()?.operation {
-                Operation::V3(command) => Some(command),
-                _ => None,
-            }
+            Some(codec::decode::<Proposal>(bytes.0.clone()).ok()?.operation)
         })
     }
 }

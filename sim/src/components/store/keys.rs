@@ -45,6 +45,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
 /// Uses a small store under low thresholds. Neighbouring keys fill the nodes of the index, and may not fit in the key of a row.
 pub(super) fn exercise_long_keys(mut member: Standalone, rng: &mut Rng) -> Outcome {
     const KEYS: u64 = 40;
+    check_lone_key()?;
     thresholds::move_most(rng);
     fill(&mut member, rng, KEYS)?;
     let prefix =
@@ -59,6 +60,13 @@ pub(super) fn exercise_long_keys(mut member: Standalone, rng: &mut Rng) -> Outco
     use_and_shrink(&mut member, rng, KEYS)?;
     // `Usage` shows all of these keys under one truncated name, and defines no order for those of equal size.
     check_exports(&mut member)
+}
+
+/// The first key of a store overfills its node of the index, which cannot be split.
+fn check_lone_key() -> Outcome {
+    let mut member = Standalone::new();
+    member.prepare(Command::Put(put("k".repeat(9_000), "v")))?;
+    check_op(&mut member, &Namespace::default(), &Op::Range(RangeRequest::new(KeyRange::From("k".into()))))
 }
 
 /// Restores the backup of a store with this many `keys`, and deletes most of them. Clients read and write between these steps.

@@ -4,6 +4,7 @@ use quorate_core::auth::{AuthCommand, Author};
 use quorate_core::command::Command;
 use quorate_core::request::{DeleteRangeRequest, KeyRange, Lease, PutRequest, RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
+use quorate_core::store::{Allowance, Shortfall};
 use quorate_core::{LeaseId, Ttl};
 
 use crate::components::standalone::{Standalone, put};
@@ -17,6 +18,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     for number in 0..500 + rng.below(500) {
         member.prepare(Command::Put(PutRequest { lease: Some(LEASE), ..put(format!("k/{number:03}"), "") }))?;
     }
+    check_lease_measurement(&member)?;
     let few = KeyRange::Bounded { start: "k/100".into(), end: "k/102".into() };
     for command in [KeyRange::Key("k/100".into()), few].into_iter().flat_map(deletes) {
         require!(!is_large(&member, &Author::Nobody, vec![command.clone()]), "{command:?} counts as large");
@@ -31,6 +33,16 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     require!(!is_large(&member, &Author::Nobody, large.clone()), "deletes without a permission count as large");
     let after_change = Vec::from_iter([Command::Auth(AuthCommand::Disable)].into_iter().chain(large));
     require!(is_large(&member, &Author::Nobody, after_change), "deletes after a change of permissions count as small");
+    Ok(())
+}
+
+/// A thread that must not block stops measuring the keys of a large lease early.
+fn check_lease_measurement(member: &Standalone) -> Outcome {
+    let (mut whole, mut inline) = (Allowance::unlimited(), Allowance::inline(u64::MAX));
+    member.store.view().measure_lease(LEASE, &mut whole);
+    member.store.view().measure_lease(LEASE, &mut inline);
+    same!("the shortfall of an inline attempt", inline.shortfall(), Some(Shortfall::WouldBlock));
+    require!(inline.used() < whole.used() / 2, "an inline attempt visits most keys of a large lease");
     Ok(())
 }
 

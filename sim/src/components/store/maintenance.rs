@@ -6,7 +6,9 @@ use quorate_api::etcdserverpb as pb;
 use quorate_api::etcdserverpb::AlarmType;
 use quorate_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_api::etcdserverpb::downgrade_request::DowngradeAction;
+use quorate_core::auth::Author;
 use quorate_core::command::Command;
+use quorate_core::entry::FEATURE_LEVEL;
 use quorate_core::error::Error;
 use quorate_core::request::{RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
@@ -40,7 +42,21 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
         (member.status.raft.leader, member.status.disk_bytes) = (rng.chance(3, 4).then_some(ID), rng.below(10_000));
         check_status(&mut member, &alarms, is_downgrading)?;
     }
-    member.restore(rng)
+    member.restore(rng)?;
+    check_unsupported_level()
+}
+
+/// A batch that begins with a raise beyond this build's feature level changes nothing, so that a newer build can apply it.
+fn check_unsupported_level() -> Outcome {
+    let mut member = Standalone::new();
+    member.prepare(Command::Put(put("k", "before")))?;
+    let (applied, level) = (member.store.applied(), FEATURE_LEVEL.next());
+    let commands = [Command::RaiseFeatureLevel(level), Command::Put(put("k", "after"))];
+    let batch = member.execute(&member.proposals(&Author::Member, commands));
+    same!("the unsupported level", batch.too_new.map(|it| it.level), Some(level));
+    same!("the last entry before an unsupported level", member.store.applied(), applied);
+    same!("the writes for an unsupported level", batch.writes.len(), 0);
+    Ok(())
 }
 
 fn check_alarm(member: &mut Standalone, alarms: &mut Alarms, rng: &mut Rng) -> Outcome {
