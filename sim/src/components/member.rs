@@ -17,15 +17,18 @@ use super::{Test, below};
 
 mod admission;
 mod applier;
+mod applier_faults;
 mod boot;
 mod elections;
 mod format;
 mod interludes;
 mod large_revisions;
+mod lent_hub;
 mod links;
 mod log;
 pub(crate) mod log_model;
 mod logins;
+mod places;
 mod remedies;
 mod restores;
 pub(crate) mod segments;
@@ -42,11 +45,21 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/full-index": policy => Plain(applier::full_index),
     /// A snapshot replaces the state of a busy applier, whose watchers continue.
     "member/transfer" => Plain(applier::transfer),
+    /// A lack of disk space ends only a transfer. A failed write or an unknown feature level stops the applier.
+    "member/applier-faults" => Plain(applier_faults::run),
+    /// A watcher gets the writes that were queued while the hub was lent, unless too many compactions have followed them.
+    "member/lent-hub" => Plain(lent_hub::run),
     /// A large revision has the same rows, hash and events with any memory limits. A watcher is canceled only if its events exceed them.
     /// No watcher makes the applier read from the disk.
     "member/large-revisions" => Plain(large_revisions::run),
     /// A member continues, starts over or refuses to start as documented, for any log, state, damage and flags.
     "member/boot" => Plain(|rng| (0..25).try_for_each(|_| boot::decide(rng))),
+    /// A member with an outdated log starts over only if the others can restore it.
+    "member/outdated-log" => Plain(boot::outdated_log),
+    /// A forced start of the only member changes its log only if the operator asks for a bump.
+    "member/forced-bump" => Plain(boot::forced_bump),
+    /// A member accepts a peer that has moved, and a copy loses its mark, only with enough evidence.
+    "member/places" => Plain(places::run),
     /// Healthy streams between two members stay in use, and dead or stuck ones cause a detour, a redial or a stall in time.
     "member/links": policy => Plain(links::run),
     /// The logins that a starting member replays from its log open no sessions.

@@ -13,7 +13,7 @@ const PROGRESS_BYTES: u64 = 1 << 20;
 const LANE: Lane = Lane::LargeReplies;
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
-    let parts = [blocking_call, starved_stream, paused_stream, slow_request, unread_replies, small_events];
+    let parts = [blocking_call, starved_stream, paused_stream, slow_request, unread_replies, small_events, empty_reply];
     parts.iter().try_for_each(|part| part(&Budget::new(Limits::new(64 << 20)), rng))
 }
 
@@ -82,6 +82,20 @@ fn slow_request(budget: &Budget, rng: &mut Rng) -> Outcome {
         sender.is_evicted()
     });
     same!("the eviction of a sender", evicted, Some(sending_seconds + budget.limits().stall_timeout.as_secs()));
+    Ok(())
+}
+
+/// A reply that has shrunk to nothing frees its memory at once. Its end does not count against the next reply.
+fn empty_reply(budget: &Budget, _: &mut Rng) -> Outcome {
+    let client = Client::new(1);
+    let mut empty = charge(budget, &client, LANE, 1_000)?;
+    empty.expose(0);
+    same!("the memory of an empty reply", budget.usage(LANE).bytes, 0);
+    let mut unread = charge(budget, &client, LANE, 1_000)?;
+    unread.expose(1_000);
+    drop(empty);
+    let _waiting = succeeds("waiting", budget.queue(&Client::new(2), LANE, budget.limits().capacity(LANE)))?;
+    require!(first_second(budget, |_| client.is_evicted()).is_some(), "an empty reply hides an unread one");
     Ok(())
 }
 

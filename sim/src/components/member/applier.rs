@@ -26,29 +26,29 @@ use crate::devices::backend::{SimBackends, SimSnapshot};
 type Effects = io::Effects<SimSnapshot>;
 
 /// An applier whose flushes and jobs end only when the test ends them.
-struct Subject {
-    applier: Applier<SimBackends>,
-    disk: SimBackends,
+pub(super) struct Subject {
+    pub(super) applier: Applier<SimBackends>,
+    pub(super) disk: SimBackends,
     config: Config,
     flush_bytes: u64,
     now: Instant,
     keys: BTreeSet<u8>,
 }
 
-fn put(key: &[u8], bytes: usize) -> Command {
+pub(super) fn put(key: &[u8], bytes: usize) -> Command {
     Command::Put(PutRequest::new(Blob::copy(key), vec![0; bytes]))
 }
 
-fn snapshot(number: u64) -> SnapshotId {
+pub(super) fn snapshot(number: u64) -> SnapshotId {
     SnapshotId { member: OWN, boot_id: BootId(1), number }
 }
 
-fn read(number: u64) -> Input {
+pub(super) fn read(number: u64) -> Input {
     Input::ReadSnapshot { snapshot: snapshot(number), to: NodeId(2) }
 }
 
 impl Subject {
-    fn new(rng: &mut Rng) -> Outcome<Self> {
+    pub(super) fn new(rng: &mut Rng) -> Outcome<Self> {
         let (disk, config, flush_bytes) = (SimBackends::new(rng.split(1), 1), applier_config(rng), 15 + rng.below(120));
         let mut applier = Applier::open(config.clone(), disk.clone(), Generation(1))?;
         applier.flush_after(flush_bytes);
@@ -57,7 +57,7 @@ impl Subject {
     }
 
     /// Processes `inputs`, and the results of the reads that they cause.
-    fn turn(&mut self, inputs: impl Into<VecDeque<Input>>) -> Outcome<Effects> {
+    pub(super) fn turn(&mut self, inputs: impl Into<VecDeque<Input>>) -> Outcome<Effects> {
         let mut effects = Effects::default();
         self.disk.stall(true);
         self.applier.run_inputs(self.now, &mut inputs.into(), &mut effects)?;
@@ -67,7 +67,7 @@ impl Subject {
         Ok(effects)
     }
 
-    fn apply(&mut self, operation: impl Into<Operation>) -> Outcome<Effects> {
+    pub(super) fn apply(&mut self, operation: impl Into<Operation>) -> Outcome<Effects> {
         self.turn([Input::Apply(vec![proposal(self.applier.applied().0 + 1, Author::Member, operation)])])
     }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::auth::Author;
+use quorate_core::bump::{self, Bump};
 use quorate_core::command::Command;
 use quorate_core::entry::RecoveryState::{Bootstrapping, Normal, Recovering};
 use quorate_core::entry::{Configuration, Entry, HardState, Payload, Record, Recovered};
@@ -50,6 +51,8 @@ enum Fault {
     BadHeader,
     BadRecord,
     BadState,
+    /// The log is a copy from before the latest start.
+    OutdatedLog,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -180,6 +183,10 @@ impl Case {
                 disk.write_at(&file_name(wal.segment()), offset.into(), &[0])?;
             }
             Some(Fault::BadState) => state.corrupt(),
+            Some(Fault::OutdatedLog) => {
+                let (incarnation, commit) = (self.log.identity.incarnation, self.log.hard_state.commit);
+                state.set_stamp(Stamp { incarnation, segment: 100, commit });
+            }
         }
         let before = (wal::read(&mut disk).ok(), state.inventory());
         let result = boot::start(&mut SimStorage { disk: &disk, backends: &state }, self.options.clone(), report);
@@ -228,7 +235,8 @@ impl Case {
             Some(Fault::NoLog) if applied.0 > 0 && !others_agree => Decision::Conflict(Conflict::LogMissing),
             Some(Fault::NoLog) if is_forced && (boot.joins || boot.voters.len() > 1) => Decision::RefusesToForce,
             Some(Fault::NoLog) => Decision::Creates,
-            Some(Fault::BadHeader) if others_agree => Decision::StartsOver,
+            Some(Fault::BadHeader | Fault::OutdatedLog) if others_agree => Decision::StartsOver,
+            Some(Fault::OutdatedLog) => Decision::Conflict(Conflict::LogOutdated { last }),
             Some(Fault::BadRecord) if others_agree && log_agrees => Decision::StartsOver,
             Some(Fault::BadHeader | Fault::BadRecord) => Decision::RefusesLog,
             _ if is_forced && (state == Recovering || (last.0 == 0 && has_peers)) => Decision::RefusesToForce,
@@ -365,6 +373,37 @@ fn check_answers(
 pub(super) fn decide(rng: &mut Rng) -> Outcome {
     let case = Case::draw(rng);
     Ok(case.check(rng).map_err(|error| format!("{error}, in {case:?}"))?)
+}
+
+pub(super) fn outdated_log(rng: &mut Rng) -> Outcome {
+    let mut case = Case::new(rng);
+    case.log.entries = vec![entry(1, Payload::Empty)];
+    case.fault = Some(Fault::OutdatedLog);
+    for voters in [None, Some(2), Some(3)] {
+        case.options.boot.active_configs = voters.map(|count: u64| vec![(1..=count).map(NodeId).collect()]);
+        case.check(rng)?;
+    }
+    Ok(())
+}
+
+pub(super) fn forced_bump(rng: &mut Rng) -> Outcome {
+    let mut case = Case::new(rng);
+    case.log.config.voters.retain(|id, _| *id == OWN);
+    case.applied = vec![proposal(1, Author::Member, Command::Members(MemberChange::Bootstrap(vec![record(0)])))];
+    case.log.entries = case.applied.clone();
+    case.options.forces_new_cluster = true;
+    let mut disk = case.start(&mut drop)??.wal.into_disk();
+    same!("the entries of a forced member that was alone", &wal::read(&mut disk)?.entries, &case.applied);
+
+    case.options.bump.forced_amount = Some(1_000);
+    let mut disk = case.start(&mut drop)??.wal.into_disk();
+    let expected = Operation::from(bump::Command { bump: Bump::By(1_000), only_at: None });
+    let is_bump = |entry: &Entry| {
+        let Payload::Command(bytes) = &entry.payload else { return false };
+        codec::decode::<Proposal>(bytes.0.clone()).is_ok_and(|it| it.operation == expected)
+    };
+    require!(wal::read(&mut disk)?.entries.iter().any(is_bump), "a member that was alone ignores the bump");
+    Ok(())
 }
 
 fn record(member: usize) -> Member {

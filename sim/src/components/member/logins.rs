@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_api::authpb::UserAddOptions;
 use quorate_api::etcdserverpb as pb;
 use quorate_core::auth::{AuthCommand, AuthRevision, Author, ROOT, SessionChange, Sessions};
 use quorate_core::command::Command;
@@ -12,11 +13,11 @@ use quorate_core::request::{RequestOp, TxnRequest};
 use quorate_core::rng::Rng;
 use quorate_core::store::Need;
 use quorate_core::{Instant, LogIndex};
-use quorate_member::service::DOWNGRADE_VERSION;
 use quorate_member::service::authenticate::AuthenticateCall;
 use quorate_member::service::call::{Call, MethodCall, Token};
 use quorate_member::service::grant::Grant;
 use quorate_member::service::io::{Event, Step};
+use quorate_member::service::{DOWNGRADE_VERSION, Method};
 use quorate_member::status::Status;
 
 use crate::components::standalone::{Standalone, hash_of};
@@ -37,6 +38,7 @@ pub(super) fn exercise(mut member: Standalone, rng: &mut Rng) -> Outcome {
     check_grant(&mut member)?;
     check_unusual_callers(&mut member)?;
     check_supplied_hashes(&mut member)?;
+    check_unused_password(&member)?;
     member.author = Author::Nobody;
     for action in 0..4 {
         let found = member.call(pb::DowngradeRequest { action, version: DOWNGRADE_VERSION.into() });
@@ -135,6 +137,18 @@ fn check_supplied_hashes(member: &mut Standalone) -> Outcome {
             changed.map(|_| stored),
             expected.map(|hash| Some(hash.to_owned())).map_err(Status::from)
         );
+    }
+    Ok(())
+}
+
+/// The password of a new user is not hashed if the option `no_password` is set.
+fn check_unused_password(member: &Standalone) -> Outcome {
+    for no_password in [false, true] {
+        let options = Some(UserAddOptions { no_password });
+        let request =
+            pb::AuthUserAddRequest { name: "new".into(), password: "secret".into(), options, ..Default::default() };
+        let (_, password) = succeeds("adding a user", member.with_state(|state| Method::begin(request, state)))?;
+        same!("the password to hash", password.as_deref(), (!no_password).then_some("secret"));
     }
     Ok(())
 }
