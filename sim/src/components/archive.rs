@@ -17,11 +17,13 @@ use crate::plan::draw::one_of;
 
 mod cluster;
 pub(super) mod deposed;
+pub(super) mod names;
 mod oracle;
 pub(super) mod policy;
 pub(super) mod scenes;
 pub(super) mod storage;
 pub(super) mod storm;
+pub(super) mod unrecorded;
 
 const MINUTE: Nanos = 60 * SECOND;
 const HOUR: Nanos = 60 * MINUTE;

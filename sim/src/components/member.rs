@@ -12,7 +12,7 @@ use quorate_core::{BootId, LogIndex, NodeId, Term, watch};
 use quorate_member::applier::{Config, Slices};
 
 use super::Body::{OnStore, Plain};
-use super::archive::{deposed, policy, scenes, storage, storm};
+use super::archive::{deposed, names, policy, scenes, storage, storm, unrecorded};
 use super::{Test, below};
 
 mod admission;
@@ -112,6 +112,10 @@ pub(super) const TESTS: &[Test] = tests! {
     "member/archive-lag" => Plain(scenes::lagging_successor),
     /// A slow or unreadable head neither stops the archive nor ends its timeline.
     "member/archive-heads" => Plain(scenes::slow_head),
+    /// Without a recorded timeline, a leader waits for an unreadable head, and keeps its own head recognizable.
+    "member/archive-unrecorded" => Plain(unrecorded::run),
+    /// The names of the objects show a fork without common entries, and every state that remains within a loss.
+    "member/archive-names" => Plain(names::run),
     /// A dry run deletes nothing, and predicts the expiry.
     "member/archive-previews" => Plain(scenes::previewed_expiry),
     /// The keys change only if all voters agree, and the encryption ends only by a command.

@@ -233,11 +233,16 @@ impl Cluster {
 
     /// Puts the number of the next revision into one of the keys. Now and then it also compacts the history.
     pub(super) fn write(&mut self) {
+        self.write_through(self.leader);
+    }
+
+    /// Like [`Self::write`], for a client of the member `proposer`.
+    pub(super) fn write_through(&mut self, proposer: usize) {
         let revision = self.server.store.view().revision().next();
         self.costs.writes += 1;
         // A former leader may have a few entries left to apply, but gets the later ones from its successor.
         self.members.iter_mut().for_each(|member| member.knows_leader |= revision.0 % 10 == 0);
-        self.propose(Command::Put(put((revision.0 % KEYS).to_string(), revision.to_string())));
+        self.propose_through(proposer, Command::Put(put((revision.0 % KEYS).to_string(), revision.to_string())));
         if revision.0 % 50 == 0 {
             self.propose(Command::Compact { revision });
             let Standalone { store, rows, .. } = &mut self.server;
@@ -247,7 +252,11 @@ impl Cluster {
     }
 
     pub(super) fn propose(&mut self, command: impl Into<Operation>) {
-        let (member, boot_id) = (id(self.leader), self.members[self.leader].boot);
+        self.propose_through(self.leader, command);
+    }
+
+    fn propose_through(&mut self, proposer: usize, command: impl Into<Operation>) {
+        let (member, boot_id) = (id(proposer), self.members[proposer].boot);
         let origin = Origin { member, boot_id, sequence: self.server.store.applied().0.next().0 };
         self.apply(Payload::Command(codec::encode(&Proposal::new(
             Provenance::Quorate(origin),

@@ -15,7 +15,7 @@ const STEP_DOWN_TIME: Nanos = 2 * SECOND;
 const TICK: Nanos = 100 * MILLI;
 
 /// Lets `span` pass with as many turns as the server's archiver gets.
-fn run_ticks(cluster: &mut Cluster, span: Nanos) {
+pub(super) fn run_ticks(cluster: &mut Cluster, span: Nanos) {
     for _ in 0..span / TICK {
         cluster.run_until(cluster.now + TICK);
     }

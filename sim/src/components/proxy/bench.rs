@@ -22,6 +22,8 @@ use crate::devices::time::MILLI;
 
 /// The memory of the proxy.
 pub(super) const MEMORY_BYTES: u64 = 32 << 20;
+/// A client with this many bytes of unread replies is full.
+pub(super) const UNREAD_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct Proxy {
     pub(super) watches: Watches,
@@ -38,8 +40,10 @@ pub(super) struct Proxy {
     pub(super) polls: Vec<u64>,
     /// The clients whose next request the proxy has asked for.
     reading: BTreeSet<u64>,
-    /// The stream of the leader monitor, which is accepted at once and left out of the outputs.
+    /// The stream of the leader monitor, which is left out of the outputs.
     monitor: Option<UpstreamId>,
+    /// No member accepts the monitor's stream. Otherwise it is accepted at once.
+    pub(super) is_hung: bool,
     outputs: Vec<String>,
 }
 
@@ -90,10 +94,12 @@ impl Proxy {
     /// Creates a proxy with the streams of clients 1 and 2.
     pub(super) fn new() -> Self {
         let (namespace, holdings) = (Namespace::new("n/"), Holdings::of_proxy(MEMORY_BYTES));
-        let config = Config { namespace, fragment_bytes: 16, unread_bytes_max: 1 << 20, holdings: holdings.clone() };
+        let config =
+            Config { namespace, fragment_bytes: 16, unread_bytes_max: UNREAD_BYTES_MAX, holdings: holdings.clone() };
         let (watches, last) = (Watches::new(config, u64::MAX, at(0)), UpstreamId(0));
-        let (connections, now, polls, reading, monitor, outputs) = Default::default();
-        let mut it = Self { watches, holdings, connections, now, newest: 0, last, polls, reading, monitor, outputs };
+        let (connections, now, polls, reading, monitor, is_hung, outputs) = Default::default();
+        let mut it =
+            Self { watches, holdings, connections, now, newest: 0, last, polls, reading, monitor, is_hung, outputs };
         it.open(1).open(2);
         it
     }
@@ -119,7 +125,10 @@ impl Proxy {
                 Output::RequestProgress(_) => self.polls.push(self.now),
                 Output::Disconnect(id) => self.outputs.extend((self.monitor != Some(id)).then(|| "close".into())),
                 Output::Connect(id, it) if it.token.is_none() => {
-                    self.step(Input::Accepted(id)).monitor = Some(id);
+                    self.monitor = Some(id);
+                    if !self.is_hung {
+                        self.step(Input::Accepted(id));
+                    }
                 }
                 Output::Connect(id, it) => {
                     let start = it.create.start_revision;

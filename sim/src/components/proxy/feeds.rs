@@ -1,4 +1,4 @@
-//! The proxy's streams to members: when watchers share them.
+//! The proxy's streams to members: when watchers share them, and when their failures reach a client.
 
 use quorate_api::etcdserverpb as pb;
 use quorate_core::error::Error;
@@ -11,7 +11,9 @@ use crate::plan::draw::one_of;
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
     sharing(&mut Proxy::new(), rng)?;
-    merging(&mut Proxy::new(), rng)
+    merging(&mut Proxy::new(), rng)?;
+    refused_token(&mut Proxy::new())?;
+    hung_members(&mut Proxy::new())
 }
 
 /// Watchers share a feed as soon as neither would wait for the other's history.
@@ -44,4 +46,27 @@ fn merging(it: &mut Proxy, rng: &mut Rng) -> Outcome {
     it.send(feeds[1], put(7)).send(feeds[2], put(6)).gives("1/1 k@7, 1/2 k@6")?;
     it.send(feeds[0], put(revision)).gives(&format!("1/0 k@{revision}, close, close"))?;
     it.send(feeds[0], put(7)).gives("1/0 k@7, 1/2 k@7")
+}
+
+/// The third refusal of its token ends a client's stream. Members without a leader do not count.
+fn refused_token(it: &mut Proxy) -> Outcome {
+    it.watch(1, keys("a", 0));
+    for _ in 0..3 {
+        it.fail(Error::NoLeader).wait(200).gives("feed 5")?;
+    }
+    for _ in 0..2 {
+        it.fail(Error::InvalidAuthToken).wait(200).gives("feed 5")?;
+    }
+    it.fail(Error::InvalidAuthToken).gives("1 ends")
+}
+
+/// The leader counts as lost once no member has answered for ten seconds. Only client 1 requires a leader.
+fn hung_members(it: &mut Proxy) -> Outcome {
+    it.is_hung = true;
+    it.wait(9_000).gives("")?;
+    it.is_hung = false;
+    it.wait(3_000).gives("")?;
+    it.is_hung = true;
+    it.wait(10_000).gives("")?;
+    it.wait(10_000).gives("1 ends")
 }

@@ -7,14 +7,14 @@ use quorate_core::error::Error;
 use quorate_core::rng::Rng;
 use quorate_member::proxy::watch::{ClientId, Input};
 
-use super::bench::{MEMORY_BYTES, Proxy, created, keys, notification, progress, put, refused};
+use super::bench::{MEMORY_BYTES, Proxy, UNREAD_BYTES_MAX, created, keys, notification, progress, put, refused};
 use crate::components::Outcome;
 use crate::plan::draw::one_of;
 
 const PROGRESS: RequestUnion = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
 
 pub(super) fn run(rng: &mut Rng) -> Outcome {
-    let parts = [queued_requests, held_events, fragments, leaked_watchers, lagging_members, closed_stream];
+    let parts = [queued_requests, held_events, fragments, leaked_watchers, lagging_members, full_client, closed_stream];
     parts.iter().try_for_each(|part| part(&mut Proxy::new(), rng))
 }
 
@@ -99,6 +99,15 @@ fn lagging_members(it: &mut Proxy, _: &mut Rng) -> Outcome {
     it.answer(refused(Error::NoLeader)).wait(400).gives("close, feed 9")?;
     it.answer(created(9)).answer(notification(8)).gives("")?;
     it.answer(put(10)).gives("1/0 k@10")
+}
+
+/// A client that does not read gets no progress notifications, because they would pile up without a limit.
+fn full_client(it: &mut Proxy, _: &mut Rng) -> Outcome {
+    it.watch(1, keys("a", 0));
+    let mut large = put(6);
+    large.events[0].kv.as_mut().ok_or("a put has no key")?.value = vec![0; UNREAD_BYTES_MAX as usize].into();
+    it.answer(large).answer(notification(7)).gives("1/0 k@6")?;
+    it.step(Input::Taken(ClientId(1), UNREAD_BYTES_MAX)).answer(notification(8)).gives("1/0 progress 8")
 }
 
 /// The inputs that were queued when a client's stream ended have no effect.
