@@ -123,8 +123,9 @@ pub(super) fn late_member(rng: &mut Rng) -> Outcome {
 }
 
 /// Starts the first of three initial members on an empty disk.
-fn start_empty(rng: &mut Rng) -> Solo {
+fn start_empty(rng: &mut Rng, term: Term) -> Solo {
     let mut log = log(voters([0]), 0, 0);
+    log.hard_state.term = term;
     log.config.voters.extend([1, 2].map(|it| (id(it), UNKNOWN_INCARNATION)));
     log.identity.recovery_state = Bootstrapping;
     Solo::start(settings(rng), log)
@@ -137,7 +138,7 @@ fn agreement(from: usize, to: usize) -> Message {
 
 /// An empty member that hears a leader, but gets no answers, gives up its bootstrap after ten election timeouts.
 pub(super) fn left_behind(rng: &mut Rng) -> Outcome {
-    let mut solo = start_empty(rng);
+    let mut solo = start_empty(rng, Term(0));
     for timeouts in 0..=10_u32 {
         solo.now = Instant(0) + timeouts * TIMEOUT;
         solo.receive(1, message(1, 1, heartbeat(0)));
@@ -150,7 +151,7 @@ pub(super) fn left_behind(rng: &mut Rng) -> Outcome {
 /// A member that has started with a majority answers the missing member only after an election, because another member's majority
 /// may still need that member.
 pub(super) fn missing_member(rng: &mut Rng) -> Outcome {
-    let mut solo = start_empty(rng);
+    let mut solo = start_empty(rng, Term(0));
     solo.begin_with_majority();
     solo.receive(1, agreement(1, 0));
     solo.now = solo.now + 3 * TIMEOUT;
@@ -168,7 +169,8 @@ pub(super) fn missing_member(rng: &mut Rng) -> Outcome {
 
 /// An empty member asks again if a peer's disk changes. It is silent while it writes its decision, and campaigns early.
 pub(super) fn new_cluster(rng: &mut Rng) -> Outcome {
-    let (mut solo, latest) = (start_empty(rng), one_of(rng, &[1, 9]));
+    let mut solo = start_empty(rng, Term(1));
+    let latest = one_of(rng, &[1, 9]);
     solo.receive(1, agreement(1, 0));
     // None of these inputs shows whether the cluster exists.
     solo.receive(2, agreement(2, 8));
