@@ -3,19 +3,13 @@
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-use quorate_allocator::Allocator;
 use quorate_cli::session::guard;
 use quorate_system::argv;
 
 /// etcdctl's exit code for invalid arguments.
 const BAD_ARGS: u8 = 128;
 
-/// A restore allocates its rows in one thread and frees them in another, which is slow with the system's allocator.
-#[global_allocator]
-static ALLOCATOR: Allocator = Allocator;
-
 fn main() -> ExitCode {
-    quorate_allocator::configure();
     quorate_system::commit::set(option_env!("QUORATE_COMMIT"), env!("CARGO_MANIFEST_DIR"));
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default().to_string_lossy().into_owned();

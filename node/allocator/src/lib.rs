@@ -1,4 +1,4 @@
-//! The allocator of the server and of `quoratectl`, mimalloc. This package is internal to Quorate.
+//! The server's allocator, mimalloc. This package is internal to Quorate.
 //!
 //! It contains Quorate's only `unsafe` calls. mimalloc's Rust bindings have no safe function that sets an option, or that
 //! returns free memory to the system.
