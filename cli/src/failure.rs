@@ -46,7 +46,7 @@ pub enum Kind {
     StillLocked,
     /// A conditional write may or may not be applied.
     UnknownOutcome,
-    /// A dry run has found differences, and the user has asked for an exit code.
+    /// The cluster differs from the source of an import, in a dry run with `--exit-code` or after `--prune`.
     Differs,
     /// Invalid arguments.
     BadArgs,

@@ -11,6 +11,7 @@
 
 mod apply;
 mod contents;
+mod digest;
 mod directory;
 mod document;
 mod entries;

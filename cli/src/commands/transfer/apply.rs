@@ -15,7 +15,6 @@ use super::fence::Fence;
 use super::keys;
 use super::leases::Policy;
 use super::plan::{Overwrite, Plan, failure_at};
-use super::report::Report;
 use super::spool::Items;
 use super::step::{Action, READ_BYTES, Rounds, Step};
 use crate::client::{is_not_executed, may_pass};
@@ -51,13 +50,12 @@ struct Setback {
 
 impl Plan {
     /// Makes the changes unless this is a dry run, and prints the totals.
-    pub(super) async fn finish(mut self) -> Result<Report> {
+    pub(super) async fn finish(&mut self) -> Result<()> {
         let is_atomic = self.is_atomic();
         if self.changes.count() > 0 {
             self.apply(is_atomic).await?;
         }
-        self.report.print_summary(self.leases.policy, is_atomic)?;
-        Ok(self.report)
+        self.report.print_summary(self.leases.policy, is_atomic)
     }
 
     async fn apply(&mut self, is_atomic: bool) -> Result<()> {
@@ -66,16 +64,7 @@ impl Plan {
         let progress = Progress::counting(count, "keys");
         if is_atomic {
             let steps = rounds.take(self.limits.write_keys, usize::MAX)?;
-            let fenced_prefix = self.fence.as_ref().map(|fence| escape::name(&fence.prefix));
             if let Commit::Done = self.commit(&steps).await? {
-                if let Some(prefix) = fenced_prefix
-                    && self.fence.is_none()
-                {
-                    progress.note(&format!(
-                        "Warning: the transaction had no room to check whether another client has written other keys \
-                         with the prefix {prefix} meanwhile."
-                    ));
-                }
                 steps.iter().for_each(|step| self.report.add(step));
                 return self.report.flush(&progress);
             }
@@ -105,7 +94,7 @@ impl Plan {
                 Ok(true) => return Ok(Commit::Done),
                 Ok(false) => break,
                 Err(status) if is_too_large(&status) && !is_in_doubt => {
-                    // The steps may still fit without the fence.
+                    // The steps may still fit without the fence. Both commands that set one also check their result.
                     if self.fence.take().is_none() {
                         return Ok(Commit::TooLarge);
                     }

@@ -105,7 +105,8 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
     if let Some(prefix) = pruned {
         prune(args, &mut plan, prefix, revision, &source, &contents.keys).await?;
     }
-    let report = plan.finish().await?;
+    plan.finish().await?;
+    let report = &plan.report;
     match report.skipped() {
         _ if args.bool("exit-code") && report.has_differences() => {
             Err(Failure::new(Kind::Differs, "the cluster differs from the source"))
@@ -120,8 +121,31 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
                 keys(count)
             )))
         }
+        0 if !is_dry_run
+            && plan.has_changes()
+            && let Some(prefix) = pruned =>
+        {
+            check_outcome(&plan, prefix).await
+        }
         _ => Ok(()),
     }
+}
+
+/// Fails if another client has changed a key with `prefix` while `plan` was made or written.
+async fn check_outcome(plan: &Plan, prefix: &str) -> Result<()> {
+    let unchecked = "The changes were written, but the result could not be read. Run the command again.";
+    let matches = plan.outcome.matches(&plan.client, prefix.as_bytes()).await;
+    if matches.map_err(|status| Failure::from(status).and(unchecked))? {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Kind::Differs,
+        format!(
+            "the changes were written, but {} differs from the source, because another client has changed it too. To \
+             see the differences, add --dry-run. To remove them, run the command again",
+            escape::name(prefix)
+        ),
+    ))
 }
 
 /// Moves the password prompt to the terminal if stdin starts with the file, instead of a line with the password.

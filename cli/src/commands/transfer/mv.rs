@@ -51,7 +51,8 @@ pub(crate) async fn mv(context: &Context) -> Result<()> {
     let mut plan = Plan::new(client.silent_twin(), Leases::new(Policy::Keep), report, limits, overwrite);
     plan.fence = fence;
     plan.compare(contents.spool).await?;
-    if plan.finish().await?.is_dry_run() {
+    plan.finish().await?;
+    if plan.report.is_dry_run() {
         return Ok(());
     }
     // This counts the skipped keys, and those that other clients have created meanwhile.

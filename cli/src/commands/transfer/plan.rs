@@ -9,6 +9,7 @@ use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::backoff;
 use tonic::{Code, Status};
 
+use super::digest::Digest;
 use super::fence::Fence;
 use super::leases::Leases;
 use super::report::Report;
@@ -65,6 +66,8 @@ pub(super) struct Plan {
     pub(super) overwrite: Overwrite,
     /// A further condition of an atomic change, which covers the keys that it does not write.
     pub(super) fence: Option<Fence>,
+    /// The compared and the pruned keys, as the plan would leave them.
+    pub(super) outcome: Digest,
     /// The steps to write. The others, and all steps of a dry run, are reported at once.
     pub(super) changes: Spool<Step>,
     change_count: usize,
@@ -82,6 +85,7 @@ impl Plan {
             limits,
             overwrite,
             fence: None,
+            outcome: Digest::default(),
             changes: Spool::default(),
             change_count: 0,
             change_bytes: 0,
@@ -130,8 +134,8 @@ impl Plan {
 
     /// Adds a step for each key with `prefix` for which `choose` returns an action. Returns the keys to be deleted.
     ///
-    /// An atomic change then fails if any key with the prefix is written after `revision`, so that two deployments cannot
-    /// mix. That excludes the keys that already have a lease, because their clients write them at any time.
+    /// An atomic change then fails if any key with the prefix is written after `revision`, if the comparisons for that
+    /// fit. They exclude the keys that already have a lease, because their clients write them at any time.
     pub(super) async fn prune(
         &mut self,
         prefix: &[u8],
@@ -163,12 +167,20 @@ impl Plan {
         Ok(deleted)
     }
 
+    pub(super) fn has_changes(&self) -> bool {
+        self.change_count > 0
+    }
+
     /// Whether all changes fit in one transaction.
     pub(super) fn is_atomic(&self) -> bool {
         self.change_count <= 1 || self.change_count <= self.limits.write_keys && self.change_bytes <= TXN_BYTES
     }
 
     fn add(&mut self, step: &Step, current: Option<&KeyValue>) -> Result<()> {
+        let wanted = self.state_after(step);
+        if let Some(kv) = if step.action().writes() { wanted.as_ref() } else { current } {
+            self.outcome.add(kv);
+        }
         if step.action().writes() {
             self.change_count += 1;
             self.change_bytes += step.txn_bytes();
@@ -176,7 +188,6 @@ impl Plan {
                 return Ok(self.changes.push(step)?);
             }
         }
-        let wanted = self.state_after(step);
         self.report.add(step);
         self.report.add_diff(step, current, wanted.as_ref());
         Ok(())

@@ -136,10 +136,36 @@ fn concurrent_deployments_do_not_mix_beside_keys_with_leases() {
         for number in 0..6 {
             shell.ok(&format!("put a/worker/{number} me --lease={lease}"));
         }
-        let (code, _, warning) = shell.run(&deploy("first"));
-        assert!(code == Some(0) && warning.contains("had no room to check"), "{warning}");
+        assert_eq!(shell.run(&deploy("first")).2, "");
+        shell.ok("del a/first");
+        let (code, _, error) = overtaken(shell, &deploy("ours"), "held-back", &deploy("zone"));
+        assert!(code == Some(13) && error.contains("a/ differs from the source"), "{error}");
+        shell.ok(&deploy("ours"));
+        shell.ok(&format!("{} --dry-run --exit-code", deploy("ours")));
     };
     on_quorate(scenario, &["--max-txn-ops=8"]);
+}
+
+#[test]
+fn prune_notices_a_change_that_no_comparison_covers() {
+    let scenario = |shell: Shell| {
+        // The probe sends the largest value first, so that must be another one.
+        let tree = Tree::with(&[("1", "the-largest-value"), ("2", "held-back"), ("3", "v")]);
+        let deploy = format!("import {} --dest-prefix=a/ --prune --yes", tree.at(""));
+        shell.ok(&format!("put a/.hidden v; {deploy}"));
+        for (txn_ops, meanwhile) in [(128, "del a/1"), (1, "del a/1"), (1, "put a/1 other"), (1, "put a/4 new")] {
+            shell.ok("del a/2; del a/3");
+            let (code, _, error) =
+                overtaken(shell, &format!("{deploy} --max-txn-ops={txn_ops}"), "held-back", meanwhile);
+            assert!(code == Some(13) && error.contains("a/ differs from the source"), "{meanwhile}: {error}");
+            shell.ok(&deploy);
+            assert_eq!(shell.ok("get a/ --prefix"), "a/.hidden\nv\na/1\nthe-largest-value\na/2\nheld-back\na/3\nv\n");
+        }
+        shell.ok("del a/2; del a/3");
+        let (code, _, error) = overtaken(shell, &format!("{deploy} --max-txn-ops=1"), "held-back", &deploy);
+        assert_eq!(code, Some(0), "the same source leaves no difference: {error}");
+    };
+    on_quorate(scenario, &[]);
 }
 
 #[test]
