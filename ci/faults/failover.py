@@ -81,7 +81,8 @@ class Scenario:
         return self.has_v2 or not line.startswith("v2 ")
 
     def run(self, endpoints: str, step: Step) -> re.Match[str]:
-        command = self.command(endpoints, step.line)
+        # Dozens of commands start at once, and must not starve the healthy members.
+        command = ["nice", *self.command(endpoints, step.line)]
         try:
             done = subprocess.run(
                 command, check=False, input=step.stdin, capture_output=True, text=True, timeout=TIMEOUT, env=ENVIRONMENT

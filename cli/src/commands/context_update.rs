@@ -14,7 +14,7 @@ use crate::failure::{Failure, Result};
 use crate::global::CONTEXT_FLAG;
 use crate::line::Context;
 use crate::line::target::Target;
-use crate::members::examine::{Records, examine_all, only_cluster};
+use crate::members::examine::{Records, examine_after_election};
 use crate::{escape, shell};
 
 /// `context update`.
@@ -32,8 +32,7 @@ pub(super) async fn update(context: &Context) -> Result<()> {
         )));
     }
     let client = Arc::new(Client::create(config_of(context, name)?)?.silent());
-    let (examined, records) = examine_all(&client).await;
-    let cluster = only_cluster(examined)?;
+    let (cluster, records) = examine_after_election(&client).await?;
     if cluster.leader().is_none_or(|(leader, _)| leader == 0) {
         return Err(Failure::error("no member that responds has a leader, so its member list may be outdated"));
     }

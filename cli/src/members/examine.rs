@@ -13,6 +13,7 @@ use quorate_core::error::Error;
 use quorate_doctor::cause::Problem;
 pub(crate) use quorate_doctor::cluster::Records;
 use quorate_doctor::kind::{self, STALLED};
+use quorate_member::client::backoff;
 use quorate_member::status::Reason;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -144,6 +145,23 @@ pub(crate) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
         }
     }
     (examined, records)
+}
+
+/// Examines the only cluster behind the given endpoints. While it has no leader, this is repeated for the command timeout.
+pub(crate) async fn examine_after_election(client: &Arc<Client>) -> Result<(Cluster, Records)> {
+    let (mut deadline, mut failures) = (None, 0);
+    loop {
+        let began = Instant::now();
+        let (examined, records) = examine_all(client).await;
+        let cluster = only_cluster(examined)?;
+        // A silent member can delay an examination for the whole timeout, long after the others have responded.
+        let limit = client.config().command_timeout.unwrap_or(client.config().dial_timeout);
+        if cluster.leader().is_some_and(|(leader, _)| leader != 0) || began >= *deadline.get_or_insert(began + limit) {
+            return Ok((cluster, records));
+        }
+        tokio::time::sleep(backoff(failures)).await;
+        failures += 1;
+    }
 }
 
 /// Returns the examined cluster. Fails unless there is exactly one.

@@ -96,6 +96,31 @@ async fn a_context_follows_the_members_of_its_cluster() {
     join_all(members.into_iter().map(|member| member.stop(Duration::ZERO))).await;
 }
 
+/// Regression: these commands failed if they began during an election.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for two elections"]
+async fn a_command_that_looks_for_the_leader_waits_for_an_election() {
+    let home = Home::new();
+    let mut members = join_all([1, 2, 3].map(|number| start(home.path(), number))).await;
+    join_all(members.iter().map(|member| member.ready())).await;
+    let endpoints = [1, 2, 3].map(|number| endpoint(home.path(), number)).join(",");
+    home.run(&format!("context set c --endpoints {endpoints} --command-timeout 60s"), 0);
+    join_all(members.drain(1..).map(|member| member.stop(Duration::ZERO))).await;
+    let update = || home.command("--context c --command-timeout 1s context update c").output().unwrap();
+    assert!(
+        (0..60).any(|_| String::from_utf8_lossy(&update().stderr).contains("no member that responds has a leader"))
+    );
+
+    let spawn = |line| home.command(line).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let [update, base] = ["context update c", "--context c archive base"].map(spawn);
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    members.push(start(home.path(), 2).await);
+    let [update, base] = [update, base].map(|command| command.wait_with_output().unwrap());
+    assert!(update.status.success(), "{update:?}");
+    assert!(String::from_utf8_lossy(&base.stderr).contains("without --archive"), "{base:?}");
+    join_all(members.into_iter().map(|member| member.stop(Duration::ZERO))).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_suggested_command_reaches_the_same_cluster_and_has_no_secret() {
     let (home, folder) = (Home::new(), Home::new());

@@ -15,7 +15,7 @@ use crate::failure::{Failure, Result, status_text};
 use crate::flags::Flag;
 use crate::json::object;
 use crate::line::Context;
-use crate::members::examine::{examine_all, only_cluster};
+use crate::members::examine::examine_after_election;
 use crate::print::Done;
 use crate::progress::Progress;
 
@@ -76,7 +76,7 @@ async fn order(context: &Context, job: Job) -> Result<JobResponse> {
     context.check_format()?;
     let client = Arc::new(Client::create(context.config()?)?.silent());
     let _progress = Progress::endless("waiting for the leader");
-    let cluster = only_cluster(examine_all(&client).await.0)?;
+    let (cluster, _) = examine_after_election(&client).await?;
     let leader = cluster.leader().and_then(|(id, _)| cluster.members.iter().find(|member| member.id == id));
     let no_leader = || format!("cannot find the cluster's leader: run \"{} doctor\"", context.invocation());
     let leader = leader.ok_or_else(|| Failure::error(no_leader()))?;
