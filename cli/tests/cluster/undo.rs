@@ -236,7 +236,11 @@ fn patterns_and_namespaces_select_only_their_keys(shell: Shell) {
     assert!(shell.ok(&format!("{forgetful} --pattern")).contains("1 to restore"));
     let (_, _, warning) = shell.run("undo /r --kubernetes-namespace=shop --revisions=15 --apply");
     assert!(warning.contains("kube-controller-manager"), "{warning}");
-    assert_eq!(shell.ok("history / --prefix --revisions=19.. --keys-only"), "19  created  /r/services/specs/shop/db\n");
+    // Each object has its own revision. Their order is open, because the transactions are concurrent.
+    let history = shell.ok("history / --prefix --revisions=16.. --keys-only");
+    let (revisions, mut keys): (Vec<_>, Vec<_>) = history.lines().flat_map(|it| it.split_once("  created  ")).unzip();
+    keys.sort_unstable();
+    assert_eq!((revisions, keys.join(" ").as_str()), (vec!["16", "17", "18", "19"], inside));
 }
 
 fn a_plan_keeps_its_keys_its_end_and_its_mode(shell: Shell) {
