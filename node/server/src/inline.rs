@@ -77,7 +77,7 @@ pub(crate) struct Executor;
 
 impl hyper::rt::Executor<Boxed> for Executor {
     fn execute(&self, future: Boxed) {
-        tokio::spawn(task(&Handle::current(), future));
+        spawn(future);
     }
 }
 

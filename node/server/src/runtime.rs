@@ -34,7 +34,7 @@ use quorate_core::replica::io::{Request, Response};
 use quorate_core::replica::{self, Replica};
 use quorate_core::rows::Rows as _;
 use quorate_core::store::Members;
-use quorate_core::{Instant, NodeId, RequestId, Revision, StreamId, raft, watch};
+use quorate_core::{Instant, NodeId, RequestId, Revision, raft, watch};
 use quorate_etcd::adapter;
 use quorate_member::applier::{self, Applier, HistoryRead, Published};
 use quorate_member::backend::BackendError;
@@ -46,7 +46,7 @@ use quorate_member::quorum_info::QuorumInfo;
 use quorate_member::service::MemberStatus;
 use quorate_member::wal::Wal;
 use quorate_storage::fjall::{FjallBackends, FjallSnapshot};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use crate::listener::{after_neighbours, has_neighbours};
 use crate::timeouts::DiskTimeout;
@@ -58,6 +58,7 @@ mod following;
 mod log_worker;
 mod queue;
 pub(crate) mod threads;
+mod watch_stream;
 mod worker;
 mod worker_thread;
 
@@ -67,6 +68,8 @@ use driver_worker::{DriverWorker, StatusSenders};
 pub(crate) use following::Following;
 use log_worker::LogWorker;
 use queue::Queue;
+pub(crate) use watch_stream::TAKEN_BYTES_MIN;
+pub use watch_stream::WatchStream;
 use worker::{DriverItem, LogItem, Wakeups, Worker as _};
 use worker_thread::WorkerThread;
 
@@ -157,23 +160,8 @@ struct Shared {
 /// is already in the log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Bytes delivered to a client are reported to the watch hub in batches of at least this size, because each report
-/// wakes the applier. A full stream resumes when half of [`watch::Config::stream_bytes_max`] remains, so that limit
-/// must be at least twice this size.
-pub(crate) const TAKEN_BYTES_MIN: u64 = 256 << 10;
-
 /// The driver's work for a command, apart from copying it, expressed in bytes that could be copied in the same time.
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 10;
-
-/// A client's watch stream. Dropping it closes the stream.
-pub struct WatchStream {
-    member: Member,
-    /// The stream's ID in the watch hub.
-    pub id: StreamId,
-    responses: mpsc::UnboundedReceiver<watch::Response>,
-    /// Bytes delivered to the client that have not been reported to the hub yet.
-    taken: u64,
-}
 
 impl Member {
     /// Starts the threads of a member, which may follow etcd.
@@ -549,16 +537,6 @@ impl Member {
         let _ = self.gate().wait_for(|gate| gate.phase() >= phase).await; // The sender lives as long as `self`.
     }
 
-    /// Opens a watch stream.
-    #[must_use]
-    pub fn watch(&self) -> WatchStream {
-        let id = StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed));
-        let (sender, responses) = mpsc::unbounded_channel();
-        self.shared.read_side.streams.lock().expect("no holder panics").insert(id, sender);
-        self.shared.applier.send(applier::Input::Watch(watch::Input::Open(id)));
-        WatchStream { member: self.clone(), id, responses, taken: 0 }
-    }
-
     /// Returns once every row below `floor` is deleted from disk. (etcd: compaction with physical)
     pub async fn compacted(&self, floor: Revision) {
         let mut compacted = self.shared.read_side.compacted.subscribe();
@@ -622,45 +600,6 @@ impl Member {
             self.shared.driver.close();
         }
         threads
-    }
-}
-
-impl WatchStream {
-    /// Sends an input for this stream to the watch hub.
-    pub fn send(&self, input: watch::Input) {
-        self.member.shared.applier.send(applier::Input::Watch(input));
-    }
-
-    /// Waits for the next response. Returns `None` once the member stops.
-    pub async fn next(&mut self) -> Option<watch::Response> {
-        self.responses.recv().await
-    }
-
-    /// Returns the next response if one is ready.
-    pub fn try_next(&mut self) -> Option<watch::Response> {
-        self.responses.try_recv().ok()
-    }
-
-    /// Returns the number of responses waiting for [`WatchStream::next`].
-    #[must_use]
-    pub fn backlog(&self) -> usize {
-        self.responses.len()
-    }
-
-    /// Reports that `bytes` of responses were delivered to the client.
-    pub fn taken(&mut self, bytes: u64) {
-        self.taken += bytes;
-        if self.taken >= TAKEN_BYTES_MIN {
-            let bytes = std::mem::take(&mut self.taken);
-            self.send(watch::Input::Taken(self.id, bytes));
-        }
-    }
-}
-
-impl Drop for WatchStream {
-    fn drop(&mut self) {
-        self.member.shared.read_side.streams.lock().expect("no holder panics").remove(&self.id);
-        self.send(watch::Input::Close(self.id));
     }
 }
 

@@ -150,9 +150,6 @@ impl Worker for ApplyWorker {
     }
 
     fn publish(&mut self, output: &mut Vec<DriverItem>) {
-        if !self.inputs.is_empty() {
-            inline::leave_to_runtime();
-        }
         let Self { applier, read_side, effects, retired, .. } = self;
         *read_side.watchers.lock().expect("no holder panics") = applier.watchers();
         for applied in effects.outputs() {
@@ -226,8 +223,9 @@ impl Worker for ApplyWorker {
         }
     }
 
-    fn wakes_clients(&self) -> bool {
-        true
+    /// Serving the clients' connections can take as long as the next turn.
+    fn leaves_tasks(&self, has_queued_items: bool) -> bool {
+        has_queued_items || !self.inputs.is_empty()
     }
 
     fn deadline(&self) -> Option<Instant> {

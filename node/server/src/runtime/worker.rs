@@ -28,8 +28,8 @@ pub(super) trait Worker: Send {
     /// Makes the results of the last turn visible, before its output is delivered. It must not block.
     fn publish(&mut self, _output: &mut Self::Output) {}
 
-    /// Whether a turn usually wakes clients' connections. Serving those can take as long as the next turn.
-    fn wakes_clients(&self) -> bool {
+    /// Whether network threads should serve the tasks that the last turn wakes, so that the next turn can start at once.
+    fn leaves_tasks(&self, _has_queued_items: bool) -> bool {
         false
     }
 

@@ -38,7 +38,7 @@ impl<T: Send> WorkerThread<T> {
                     deliver(&mut output);
                     output.clear();
                 }
-                if worker.wakes_clients() && !self.queue.is_empty() {
+                if worker.leaves_tasks(!self.queue.is_empty()) {
                     inline::leave_to_runtime();
                 }
             });
