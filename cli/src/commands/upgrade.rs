@@ -14,7 +14,7 @@ use crate::doctor::{Cluster, Member};
 use crate::escape;
 use crate::failure::{Failure, Result, status_text};
 use crate::line::Context;
-use crate::members::examine::{client_for_learners, examine_all, only_cluster};
+use crate::members::examine::{client_for_learners, examine_after_election};
 use crate::print::Done;
 use crate::progress::Progress;
 
@@ -23,7 +23,7 @@ pub(super) async fn finalize(context: &Context) -> Result<()> {
     context.no_arguments("upgrade finalize does not accept arguments")?;
     let client = Arc::new(Client::create(context.config()?)?.silent());
     let progress = Progress::endless("asking the members");
-    let cluster = only_cluster(examine_all(&client).await.0)?;
+    let (cluster, _) = examine_after_election(&client).await?;
     let levels = Levels::fetch(&client, &cluster).await;
     let step = levels.step();
     let is_suitable = |member: &&Member| !member.is_learner && levels.obstacle(member).is_none();

@@ -147,16 +147,18 @@ pub(crate) async fn examine_all(client: &Arc<Client>) -> (Examined, Records) {
     (examined, records)
 }
 
-/// Examines the only cluster behind the given endpoints. While it has no leader, this is repeated for the command timeout.
+/// Examines the only cluster behind the given endpoints. Until its leader responds, or the command timeout has passed, this
+/// starts further examinations.
 pub(crate) async fn examine_after_election(client: &Arc<Client>) -> Result<(Cluster, Records)> {
-    let (mut deadline, mut failures) = (None, 0);
+    let deadline = Instant::now() + client.config().command_timeout.unwrap_or(client.config().dial_timeout);
+    let mut failures = 0;
     loop {
-        let began = Instant::now();
+        // A silent member delays an examination, so the other answers may be as old as its start.
+        let is_last = Instant::now() >= deadline;
         let (examined, records) = examine_all(client).await;
         let cluster = only_cluster(examined)?;
-        // A silent member can delay an examination for the whole timeout, long after the others have responded.
-        let limit = client.config().command_timeout.unwrap_or(client.config().dial_timeout);
-        if cluster.leader().is_some_and(|(leader, _)| leader != 0) || began >= *deadline.get_or_insert(began + limit) {
+        let leader = cluster.leader().map(|(id, _)| id);
+        if is_last || cluster.members.iter().any(|member| Some(member.id) == leader && member.answer.is_ok()) {
             return Ok((cluster, records));
         }
         tokio::time::sleep(backoff(failures)).await;

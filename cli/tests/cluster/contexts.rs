@@ -98,7 +98,7 @@ async fn a_context_follows_the_members_of_its_cluster() {
 
 /// Regression: these commands failed if they began during an election.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: waits for two elections"]
+#[ignore = "slow: waits for several elections"]
 async fn a_command_that_looks_for_the_leader_waits_for_an_election() {
     let home = Home::new();
     let mut members = join_all([1, 2, 3].map(|number| start(home.path(), number))).await;
@@ -118,6 +118,15 @@ async fn a_command_that_looks_for_the_leader_waits_for_an_election() {
     let [update, base] = [update, base].map(|command| command.wait_with_output().unwrap());
     assert!(update.status.success(), "{update:?}");
     assert!(String::from_utf8_lossy(&base.stderr).contains("without --archive"), "{base:?}");
+
+    // The followers still name a leader that has just stopped.
+    members.push(start(home.path(), 3).await);
+    for number in 1..=3 {
+        join_all(members.iter().map(|member| member.ready())).await;
+        members.remove(0).stop(Duration::ZERO).await;
+        home.check("--context c archive base", 1, "without --archive");
+        members.push(start(home.path(), number).await);
+    }
     join_all(members.into_iter().map(|member| member.stop(Duration::ZERO))).await;
 }
 
