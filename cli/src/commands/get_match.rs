@@ -26,8 +26,11 @@ pub(super) fn search(context: &Context, request: &RangeRequest) -> Result<RangeR
     let kept_max = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).map(|limit| limit.saturating_mul(2));
     let mut response = RangeResponse::default();
     let stored = Stored::open(context, request)?;
+    let mut has_keys = false;
     for page in stored.pages(|_| true) {
-        for kv in page?.into_iter().filter(|kv| pattern.is_match(&kv.value)) {
+        let page = page?;
+        has_keys |= !page.is_empty();
+        for kv in page.into_iter().filter(|kv| pattern.is_match(&kv.value)) {
             response.count += 1;
             if !request.count_only && is_within_bounds(request, kv.create_revision, kv.mod_revision) {
                 // Without the copies, each match would keep its whole page in memory.
@@ -38,6 +41,9 @@ pub(super) fn search(context: &Context, request: &RangeRequest) -> Result<RangeR
                 response.more |= sort_and_limit(request, &mut response.kvs);
             }
         }
+    }
+    if !has_keys && request.range_end.is_empty() {
+        eprintln!("No value was searched, because the key does not exist. If it is a prefix, add --prefix.");
     }
     response.header = Some(stored.header);
     response.more |= sort_and_limit(request, &mut response.kvs);

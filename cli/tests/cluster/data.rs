@@ -83,6 +83,7 @@ fn values_are_searched(shell: Shell) {
     assert_eq!(shell.ok("get a/ --prefix --match=(?-u)^\\xff --keys-only"), "a/binary\n\n");
     assert_eq!(shell.ok("get a/ --prefix --match=old-db --min-mod-rev=5 --keys-only"), "a/binary\n\n");
     assert_eq!(shell.ok("del b; get b --match=old-db"), "");
+    assert!(shell.run("get a/ --match=old-db").2.contains("add --prefix"));
     assert_eq!(shell.ok("get b --match=old-db --rev=5 --print-value-only"), "postgres://old-db\n");
     shell.fails("get a --match=(", 128, "invalid --match");
 }
