@@ -46,7 +46,7 @@ pub enum Kind {
     StillLocked,
     /// A conditional write may or may not be applied.
     UnknownOutcome,
-    /// The cluster differs from the source of an import, in a dry run with `--exit-code` or after `--prune`.
+    /// A dry run with `--exit-code` has found differences, or `import --prune` has found changes of another client.
     Differs,
     /// Invalid arguments.
     BadArgs,

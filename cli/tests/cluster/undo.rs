@@ -236,7 +236,7 @@ fn patterns_and_namespaces_select_only_their_keys(shell: Shell) {
     assert!(shell.ok(&format!("{forgetful} --pattern")).contains("1 to restore"));
     let (_, _, warning) = shell.run("undo /r --kubernetes-namespace=shop --revisions=15 --apply");
     assert!(warning.contains("kube-controller-manager"), "{warning}");
-    // Each object has its own revision. Their order is open, because the transactions are concurrent.
+    // Each object has its own revision. Their order is unspecified, because the transactions are concurrent.
     let history = shell.ok("history / --prefix --revisions=16.. --keys-only");
     let (revisions, mut keys): (Vec<_>, Vec<_>) = history.lines().flat_map(|it| it.split_once("  created  ")).unzip();
     keys.sort_unstable();

@@ -4,9 +4,10 @@
 //! key is moved within one transaction, so its value always has exactly one of its two names.
 
 use std::mem;
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
-use quorate_api::etcdserverpb::{PutRequest, TxnRequest};
+use quorate_api::etcdserverpb::{PutRequest, ResponseHeader, TxnRequest};
 use quorate_api::mvccpb::KeyValue;
 use quorate_member::client::backoff;
 use tonic::{Code, Status};
@@ -229,7 +230,27 @@ impl Plan {
         if let Some(fence) = fence {
             compare.extend_from_slice(&fence.comparisons);
         }
-        Ok(self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded)
+        let reply = self.client.txn(TxnRequest { compare, success, failure: Vec::new() }).await;
+        self.note_reply(reply.as_ref().map(|reply| &reply.header));
+        Ok(reply?.succeeded)
+    }
+
+    fn note_reply(&self, header: std::result::Result<&Option<ResponseHeader>, &Status>) {
+        let revision = match header {
+            Ok(Some(header)) => header.revision,
+            Err(status) if !may_pass(status) || is_not_executed(status) => return,
+            _ => i64::MAX,
+        };
+        self.written_revision.fetch_max(revision, Relaxed);
+    }
+
+    /// Returns whether the keys with `prefix` were as planned after the last write. A later deployment does not matter.
+    pub(super) async fn has_planned_outcome(&self, prefix: &[u8]) -> std::result::Result<bool, Status> {
+        match self.written_revision.load(Relaxed) {
+            0 => Ok(true),
+            i64::MAX => self.outcome.matches(&self.client, prefix, 0).await,
+            revision => self.outcome.matches(&self.client, prefix, revision).await,
+        }
     }
 
     /// Handles a key that is so close to the request limit that no comparison fits beside it.
@@ -238,6 +259,7 @@ impl Plan {
         match self.state_after(&step).filter(|_| self.overwrite != Overwrite::Nothing && !step.entry.is_moved()) {
             Some(KeyValue { key, value, lease, .. }) => {
                 let put = self.client.put(PutRequest { key, value, lease, ..Default::default() }).await;
+                self.note_reply(put.as_ref().map(|reply| &reply.header));
                 put.map_err(|status| failure_at(&step.entry.key, status))?;
             }
             None => step.set_action(Action::SkipTooLarge),

@@ -1,7 +1,7 @@
 //! Checks the result of `--prune`.
 //!
 //! Comparisons cannot protect a whole prefix. They do not see a deleted key, may not fit beside the writes, and cover only
-//! one transaction. Two deployments can therefore mix, and the one that finishes last has to notice that.
+//! one transaction. Two deployments can therefore mix, and the deployment that writes last has to notice that.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -27,10 +27,10 @@ impl Digest {
         }
     }
 
-    /// Returns whether the cluster's keys with `prefix` are exactly those that were added.
-    pub(super) async fn matches(&self, client: &Client, prefix: &[u8]) -> Result<bool, Status> {
+    /// Returns whether the keys with `prefix` have this digest at `revision`.
+    pub(super) async fn matches(&self, client: &Client, prefix: &[u8], revision: i64) -> Result<bool, Status> {
         let (key, range_end) = prefix_range(prefix);
-        let mut pages = Pages::new(client, RangeRequest { key, range_end, ..Default::default() });
+        let mut pages = Pages::new(client, RangeRequest { key, range_end, revision, ..Default::default() });
         let mut found = Self { sum: 0, hasher: self.hasher.clone() };
         while let Some(page) = pages.next().await? {
             page.iter().for_each(|kv| found.add(kv));

@@ -20,6 +20,7 @@ use crate::flags::{Args, Flag};
 use crate::guarded::{ACCEPT_SKIPPED, TXN_BYTES, guarded, is_too_large};
 use crate::line::Context;
 use crate::options::values::{self, Decoder};
+use crate::progress::Progress;
 use crate::prompt::Fallback;
 use crate::{confirm, escape, terminal};
 
@@ -105,8 +106,13 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
     if let Some(prefix) = pruned {
         prune(args, &mut plan, prefix, revision, &source, &contents.keys).await?;
     }
+    let planned_skips = plan.report.skipped();
     plan.finish().await?;
     let report = &plan.report;
+    // Any further skip has been reported, and explains a difference.
+    if let Some(prefix) = pruned.filter(|_| report.skipped() == planned_skips) {
+        check_outcome(&plan, prefix).await?;
+    }
     match report.skipped() {
         _ if args.bool("exit-code") && report.has_differences() => {
             Err(Failure::new(Kind::Differs, "the cluster differs from the source"))
@@ -121,28 +127,22 @@ pub(crate) async fn import(context: &Context) -> Result<()> {
                 keys(count)
             )))
         }
-        0 if !is_dry_run
-            && plan.has_changes()
-            && let Some(prefix) = pruned =>
-        {
-            check_outcome(&plan, prefix).await
-        }
         _ => Ok(()),
     }
 }
 
-/// Fails if another client has changed a key with `prefix` while `plan` was made or written.
+/// Fails unless the keys with `prefix` that have no lease are as `plan` would leave them.
 async fn check_outcome(plan: &Plan, prefix: &str) -> Result<()> {
+    let _progress = Progress::endless("checking the result");
     let unchecked = "The changes were written, but the result could not be read. Run the command again.";
-    let matches = plan.outcome.matches(&plan.client, prefix.as_bytes()).await;
-    if matches.map_err(|status| Failure::from(status).and(unchecked))? {
+    if plan.has_planned_outcome(prefix.as_bytes()).await.map_err(|status| Failure::from(status).and(unchecked))? {
         return Ok(());
     }
     Err(Failure::new(
         Kind::Differs,
         format!(
-            "the changes were written, but {} differs from the source, because another client has changed it too. To \
-             see the differences, add --dry-run. To remove them, run the command again",
+            "the changes were written, but another client has changed keys with the prefix {} meanwhile. To see any \
+             differences from the source, add --dry-run. To overwrite them, run the command again",
             escape::name(prefix)
         ),
     ))

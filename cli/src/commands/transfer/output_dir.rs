@@ -130,7 +130,10 @@ impl<'a> OutputDir<'a> {
             return self.list(&stale).map(|()| None);
         } else if !stale.is_empty() {
             let files = sample.describe("file");
-            confirm::ask(self.args, &format!("--prune deletes {files} without a key from {}", show(self.root)))?;
+            confirm::ask(
+                self.args,
+                &format!("--prune deletes {files} from {}, which the export lacks", show(self.root)),
+            )?;
         }
         self.apply(&stale).map(|()| Some(count))
     }

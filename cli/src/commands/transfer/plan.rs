@@ -1,5 +1,7 @@
 //! Compares the keys of a source with the cluster, and records the steps that remove the differences.
 
+use std::sync::atomic::AtomicI64;
+
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_api::etcdserverpb::request_op::Request;
@@ -68,6 +70,8 @@ pub(super) struct Plan {
     pub(super) fence: Option<Fence>,
     /// The compared and the pruned keys, as the plan would leave them.
     pub(super) outcome: Digest,
+    /// The highest revision in the replies to writes. It is `i64::MAX` if a write may have succeeded without a reply.
+    pub(super) written_revision: AtomicI64,
     /// The steps to write. The others, and all steps of a dry run, are reported at once.
     pub(super) changes: Spool<Step>,
     change_count: usize,
@@ -86,6 +90,7 @@ impl Plan {
             overwrite,
             fence: None,
             outcome: Digest::default(),
+            written_revision: AtomicI64::new(0),
             changes: Spool::default(),
             change_count: 0,
             change_bytes: 0,
@@ -134,8 +139,8 @@ impl Plan {
 
     /// Adds a step for each key with `prefix` for which `choose` returns an action. Returns the keys to be deleted.
     ///
-    /// An atomic change then fails if any key with the prefix is written after `revision`, if the comparisons for that
-    /// fit. They exclude the keys that already have a lease, because their clients write them at any time.
+    /// An atomic change then fails if any key with the prefix is written after `revision`. That excludes the keys that
+    /// already have a lease, because their clients write them at any time.
     pub(super) async fn prune(
         &mut self,
         prefix: &[u8],
@@ -165,10 +170,6 @@ impl Plan {
         }
         self.fence = Some(Fence::new(prefix, revision, leased));
         Ok(deleted)
-    }
-
-    pub(super) fn has_changes(&self) -> bool {
-        self.change_count > 0
     }
 
     /// Whether all changes fit in one transaction.

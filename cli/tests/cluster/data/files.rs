@@ -139,7 +139,7 @@ fn concurrent_deployments_do_not_mix_beside_keys_with_leases() {
         assert_eq!(shell.run(&deploy("first")).2, "");
         shell.ok("del a/first");
         let (code, _, error) = overtaken(shell, &deploy("ours"), "held-back", &deploy("zone"));
-        assert!(code == Some(13) && error.contains("a/ differs from the source"), "{error}");
+        assert!(code == Some(13) && error.contains("keys with the prefix a/ meanwhile"), "{error}");
         shell.ok(&deploy("ours"));
         shell.ok(&format!("{} --dry-run --exit-code", deploy("ours")));
     };
@@ -157,13 +157,36 @@ fn prune_notices_a_change_that_no_comparison_covers() {
             shell.ok("del a/2; del a/3");
             let (code, _, error) =
                 overtaken(shell, &format!("{deploy} --max-txn-ops={txn_ops}"), "held-back", meanwhile);
-            assert!(code == Some(13) && error.contains("a/ differs from the source"), "{meanwhile}: {error}");
+            assert!(code == Some(13) && error.contains("keys with the prefix a/ meanwhile"), "{meanwhile}: {error}");
             shell.ok(&deploy);
             assert_eq!(shell.ok("get a/ --prefix"), "a/.hidden\nv\na/1\nthe-largest-value\na/2\nheld-back\na/3\nv\n");
         }
         shell.ok("del a/2; del a/3");
         let (code, _, error) = overtaken(shell, &format!("{deploy} --max-txn-ops=1"), "held-back", &deploy);
         assert_eq!(code, Some(0), "the same source leaves no difference: {error}");
+
+        shell.ok("del a/2; put a/3 mine --ttl=600");
+        let (code, _, error) = overtaken(shell, &format!("{deploy} --accept-skipped"), "held-back", "del a/1");
+        assert_eq!(code, Some(13), "a skipped key does not excuse another difference: {error}");
+    };
+    on_quorate(scenario, &[]);
+}
+
+#[test]
+fn prune_ignores_a_deployment_that_follows_its_last_write() {
+    let scenario = |shell: Shell| {
+        let tree = Tree::with(&[("1", "the-largest-value"), ("2", "held-back")]);
+        let mut has_written = false;
+        let relay = intercept(shell, move |shell, sent| {
+            let sent = String::from_utf8_lossy(sent);
+            // This is the end of the prefix's range.
+            if has_written && sent.contains("a0") {
+                shell.ok("put a/2 later");
+            }
+            has_written |= sent.contains("held-back");
+        });
+        Shell(&relay).ok(&format!("import {} --dest-prefix=a/ --prune --dial-timeout=60s", tree.at("")));
+        assert_eq!(shell.ok("get a/2"), "a/2\nlater\n");
     };
     on_quorate(scenario, &[]);
 }
