@@ -223,7 +223,7 @@ impl Worker for ApplyWorker {
         }
     }
 
-    /// Serving the clients' connections can take as long as the next turn.
+    /// Returns true if inputs are waiting, because serving the clients' connections can take as long as a turn.
     fn leaves_tasks(&self, has_queued_items: bool) -> bool {
         has_queued_items || !self.inputs.is_empty()
     }
