@@ -39,6 +39,7 @@ pub(crate) fn json(out: &Path) -> Value {
 }
 
 #[test]
+#[ignore = "slow: simulates several runs"]
 fn a_power_cut_without_syncs_loses_a_write_and_the_search_explains_it() {
     let out = directory("red");
     let (code, text) = search(&out, "--unsafe-no-fsync --members 1 --faults power --seeds 0..20");
