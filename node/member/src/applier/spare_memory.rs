@@ -24,6 +24,7 @@ impl<B: Backends> Applier<B> {
     /// next one, and publish an unloaded state as in [`Applier::unload_above`].
     pub fn limit_index(&mut self, bytes: u64) {
         self.index_limit_bytes = bytes;
+        self.measure_spare_memory();
     }
 
     /// Updates `spare_bytes`, and the limits that follow from it.

@@ -78,35 +78,59 @@ pub(super) fn run(rng: &mut Rng) -> Outcome {
             same!("a previous value", delivered.prev_kv.as_deref(), previous.as_ref());
         }
     }
-    watch_compacted_revision(rng)
+    watch_compacted_revision(rng)?;
+    watch_after_memory_has_grown(rng)
+}
+
+/// The number of keys in a revision of [`put_all`].
+const KEYS: u64 = 20;
+
+fn put_all(bytes: usize) -> Command {
+    let success = (0..KEYS).map(|number| RequestOp::Put(put(key(number), vec![7; bytes]))).collect();
+    Command::Txn(TxnRequest { success, ..TxnRequest::default() })
+}
+
+/// A former lack of memory must not cancel a watcher, even if no entry has been applied since.
+fn watch_after_memory_has_grown(rng: &mut Rng) -> Outcome {
+    let mut applier = Applier::open(applier_config(rng), SimBackends::new(rng.split(1), 1), Generation(1))?;
+    applier.limit_revisions(RevisionLimits::for_memory(80_000));
+    applier.limit_index(0);
+    let mut effects = Effects::collecting_changes();
+    for (index, command) in (1..).zip([put_all(100), put_all(100)]) {
+        let entries = vec![proposal(index, Author::Member, command)];
+        disk_reads(&mut applier, [Input::Apply(entries)].into(), &mut effects)?;
+    }
+    applier.limit_index(u64::MAX);
+    same!("the events after the memory has grown", replayed_events(&mut applier, Revision(3), rng)?, KEYS);
+    Ok(())
 }
 
 /// The compacted revision has no previous values, so their size must not cancel a watcher that asks for them.
 fn watch_compacted_revision(rng: &mut Rng) -> Outcome {
-    const KEYS: u64 = 20;
     let mut applier = Applier::open(applier_config(rng), SimBackends::new(rng.split(1), 1), Generation(1))?;
     applier.limit_revisions(RevisionLimits::for_memory(40_000));
     let mut effects = Effects::collecting_changes();
-    let put_all = |bytes: usize| {
-        let success = (0..KEYS).map(|number| RequestOp::Put(put(key(number), vec![7; bytes]))).collect();
-        Command::Txn(TxnRequest { success, ..TxnRequest::default() })
-    };
-    let (revision, stream) = (Revision(3), StreamId(0));
+    let revision = Revision(3);
     for (index, command) in (1..).zip([put_all(1_000), put_all(1), Command::Compact { revision }]) {
         let entries = vec![proposal(index, Author::Member, command)];
         disk_reads(&mut applier, [Input::Apply(entries)].into(), &mut effects)?;
     }
+    same!("the events of the compacted revision", replayed_events(&mut applier, revision, rng)?, KEYS);
+    Ok(())
+}
+
+/// Watches all keys from `revision` on, with their previous values, and returns the number of events.
+fn replayed_events(applier: &mut Applier<SimBackends>, revision: Revision, rng: &mut Rng) -> Outcome<u64> {
+    let (stream, mut effects) = (StreamId(0), Effects::collecting_changes());
     let (range, start) = (Some(KeyRange::From(key(0))), Some(revision));
     let create = Create { range, start, prev_kv: true, no_delete: false, ..draw_watcher(revision, rng) };
     let inputs = [watch::Input::Open(stream), watch::Input::Create(stream, create)].map(Input::Watch);
-    disk_reads(&mut applier, inputs.into(), &mut effects)?;
+    disk_reads(applier, inputs.into(), &mut effects)?;
     for _ in 0..10 {
         let inputs = effects.history.drain(..).map(HistoryRead::run).collect();
-        disk_reads(&mut applier, inputs, &mut effects)?;
+        disk_reads(applier, inputs, &mut effects)?;
     }
-    let events = effects.watch.iter().flat_map(|it| &it.1.events);
-    same!("the events of the compacted revision", events.count() as u64, KEYS);
-    Ok(())
+    Ok(effects.watch.iter().map(|(_, response)| response.events.len() as u64).sum())
 }
 
 /// Runs a turn, and returns how often it has needed the disk.
