@@ -101,9 +101,9 @@ pub(super) fn go_on_alone<D: Disk>(
     // Either shows that the cluster has the feature level for the archive's commands.
     let may_have_timeline =
         view.archive().timeline.is_some() || unapplied.clone().any(|it| is_about_archive(&it.payload));
-    reach!(ForcedWithUnappliedMember if added.iter().any(|id| members.get(*id).is_none()));
+    reach!(ForcedWithUnappliedMember if added.iter().any(|member| members.get(member.id).is_none()));
     let latest = latest_config(entries).unwrap_or(config);
-    let known = members.iter().map(|member| member.id).chain(added).chain(latest.members().map(|(id, _)| id));
+    let known = members.iter().chain(&added).map(|member| member.id).chain(latest.members().map(|(id, _)| id));
     let others: BTreeSet<NodeId> = known.filter(|other| *other != id && !members.is_removed(*other)).collect();
     let alone = Configuration { voters: [(id, identity.incarnation)].into(), ..Configuration::default() };
     let has_moved = members.get(id).is_none_or(|record| record.peer_urls != own.peer_urls);
@@ -117,8 +117,12 @@ pub(super) fn go_on_alone<D: Disk>(
     }
 
     let removals = others.iter().map(|id| MemberChange::Remove { id: *id, strict: false });
+    // An unapplied addition may be rejected. Its member needs a record anyway, so that the removal retires its ID. Otherwise a
+    // later member could get that ID, and this process would refuse it.
+    let unrecorded = added.into_iter().filter(|member| member.id != id && members.get(member.id).is_none());
+    let records = [own.clone()].into_iter().chain(unrecorded).collect();
     // The member may already be a voter and have a record. Changes that do not apply are rejected without effect.
-    let changes = [MemberChange::Bootstrap(vec![own.clone()]), MemberChange::Promote { id, strict: false }]
+    let changes = [MemberChange::Bootstrap(records), MemberChange::Promote { id, strict: false }]
         .into_iter()
         .chain(removals)
         .chain([update]);
@@ -179,10 +183,10 @@ fn is_about_archive(payload: &Payload) -> bool {
 }
 
 /// The members that an entry may add.
-fn added_members(payload: &Payload) -> Vec<NodeId> {
+fn added_members(payload: &Payload) -> Vec<Member> {
     match member_change(payload) {
-        Some((_, MemberChange::Add { member, .. })) => vec![member.id],
-        Some((_, MemberChange::Bootstrap(members))) => members.iter().map(|member| member.id).collect(),
+        Some((_, MemberChange::Add { member, .. })) => vec![member],
+        Some((_, MemberChange::Bootstrap(members))) => members,
         _ => Vec::new(),
     }
 }

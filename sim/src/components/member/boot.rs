@@ -136,10 +136,11 @@ impl Case {
             Configuration { voters: set(rng), outgoing, ..Configuration::default() }
         };
         let draw_entry = |index| {
-            let change = match rng.below(6) {
+            let change = match rng.below(7) {
                 _ if index == 1 => MemberChange::Bootstrap((0..=below(rng, 3)).map(record).collect()),
                 0 | 1 => MemberChange::Remove { id: one_of(rng, &[OWN, OWN, NodeId(2)]), strict: false },
                 2 => MemberChange::Add { member: record(3), learners_max: 1, strict: false },
+                3 => MemberChange::Add { member: rejected_learner(), learners_max: 0, strict: false },
                 _ => return entry(index, Payload::Config(config(rng))),
             };
             proposal(index, Author::Member, Command::Members(change))
@@ -333,8 +334,16 @@ impl Case {
         let former = self.final_members(&self.log);
         let dialled = former.iter().map(|it| it.id).find(|id| *id != OWN && !removed_peers.contains(id));
         same!("a former member that the forced one may dial", dialled, None::<NodeId>);
+        let rejected = rejected_learner().id;
+        let is_reusable = is_alone && removed_peers.contains(&rejected) && !members.is_removed(rejected);
+        require!(!is_reusable, "a new member could get the ID {rejected:?}, which the forced one refuses");
         Ok(())
     }
+}
+
+/// A member whose addition fails, and which no configuration has.
+fn rejected_learner() -> Member {
+    Member { is_learner: true, ..record(8) }
 }
 
 fn refusal(error: &BootError) -> Decision {
